@@ -195,7 +195,7 @@ pub enum ScanError {
 /// Read access to an immutable snapshot of a node's metrics, logs and traces.
 pub trait Scan: ScanMetadata {
     /// Returns the series that match `select` and have a point in scope, sorted by id. `select` is called
-    /// once per series, in unspecified order.
+    /// once per series, in unspecified order. A series with points in several shards may be passed once per shard.
     fn series(
         &self,
         scope: &ScanScope,

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::model::{Metric, Resource, Scope, Series};
-use crate::series::{LabelSource, SeriesLabel};
+use crate::series::{Dictionary, LabelSource, SeriesLabel, SeriesView};
 
 /// Selects the series to scan. Implemented for any `FnMut(&Series) -> bool`.
 pub trait SelectSeries {
@@ -22,6 +22,15 @@ pub trait SelectSeries {
     fn each_predicate(&mut self, _visit: &mut dyn FnMut(SeriesPredicate<'_>)) {}
 
     fn matches(&mut self, series: &Series) -> bool;
+
+    /// Announces that the next calls of [`SelectSeries::select`] have another dictionary.
+    fn start_dictionary(&mut self) {}
+
+    /// Materializes a series of a matching metric, if it matches. A selector that retains no series can instead work on the
+    /// codes. Scans may call [`SelectSeries::matches`] in its place.
+    fn select(&mut self, dictionary: &Dictionary, view: SeriesView<'_>) -> Option<Series> {
+        Some(dictionary.series(view)).filter(|series| self.matches(series))
+    }
 }
 
 /// A necessary condition on a series. A series whose label is joined from several attributes is always a candidate.

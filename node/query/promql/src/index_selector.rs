@@ -109,6 +109,10 @@ impl<'a> IndexSelector<'a> {
         SeriesLabels { stored: self.labels.of(series), derived: &self.families.of(&series.metric).name }
     }
 
+    pub(super) fn family_name(&mut self, metric: &Arc<Metric>) -> &str {
+        self.families.of(metric).name.get(METRIC_NAME)
+    }
+
     /// Passes each matching series to `visit` instead of selecting it, so that the scan retains none.
     pub(super) fn visiting(
         self,

@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use oteld_columnar::model::{AnyValue, Resource, Scope, Series};
+use oteld_columnar::model::{AnyValue, Metric, Resource, Scope, Series};
 use oteld_query_foundation::text::value_text;
 
 use super::labels::{Labels, METRIC_NAME};
@@ -52,11 +52,11 @@ pub(crate) enum Naming {
 
 impl Naming {
     pub(crate) fn of(series: &Series) -> Self {
-        if is_untyped_prometheus(&series.metric) {
-            Naming::of_untyped(&series.scope)
-        } else {
-            Naming::OpenTelemetry
-        }
+        Naming::of_metric(&series.metric, &series.scope)
+    }
+
+    pub(crate) fn of_metric(metric: &Metric, scope: &Scope) -> Self {
+        if is_untyped_prometheus(metric) { Naming::of_untyped(scope) } else { Naming::OpenTelemetry }
     }
 
     /// Returns the rule for the untyped Prometheus metrics of a scope. The Collector's receiver names its scope.

@@ -337,7 +337,7 @@ pub(crate) fn stream_of(series: &Series) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use oteld_columnar::model::{Attributes, Metric, MetricKind, Scope, SeriesId};
     use proptest::prelude::*;
     use proptest::sample::{select, subsequence};
@@ -361,7 +361,7 @@ mod tests {
         proptest::collection::vec(pair, 0..5).prop_map(Attributes)
     }
 
-    fn any_series() -> impl Strategy<Value = Series> {
+    pub(crate) fn any_series() -> impl Strategy<Value = Series> {
         let origin = (select(&["unknown", "gauge"][..]), select(&["", "s"][..]));
         let parts = (any_attributes(OF_POINTS), any_attributes(OF_RESOURCES), origin);
         parts.prop_map(|(attributes, of_resource, (kind, scope))| Series {
@@ -379,7 +379,7 @@ mod tests {
         })
     }
 
-    fn any_promotion() -> impl Strategy<Value = Promotion> {
+    pub(crate) fn any_promotion() -> impl Strategy<Value = Promotion> {
         subsequence(OF_RESOURCES, 0..OF_RESOURCES.len())
             .prop_map(|keys| Promotion::new(&keys.into_iter().map(String::from).collect::<Vec<_>>()))
     }

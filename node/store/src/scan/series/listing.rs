@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
-use oteld_columnar::model::{Resource, Series, SeriesId, value_text, weight};
+use oteld_columnar::model::{Resource, Series, SeriesId, Shard, value_text, weight};
 use oteld_columnar::page::OpenPage;
 use oteld_columnar::scan::{ScanError, SelectSeries, SeriesListing};
 use oteld_columnar::series::{Dictionary, LabelEntry, PostingKey, ResourceShape, SeriesView};
@@ -26,13 +26,17 @@ use crate::segment::open::LoadedSegment;
 /// posting lists for them.
 const SPARSE_CANDIDATES: usize = 16;
 
+/// The memory of an id in a half-full set.
+const TESTED_ID_BYTES: usize = 2 * size_of::<SeriesId>();
+
 /// Implements [`Scan::series`](oteld_columnar::scan::Scan::series).
 pub(crate) fn all_series(
     sources: &Sources<'_>,
     select: &mut dyn SelectSeries,
 ) -> Result<Vec<Arc<Series>>, ScanError> {
     let mut found = Vec::new();
-    let mut tested = HashSet::<SeriesId>::default();
+    // The set of one shard fits into the CPU's cache.
+    let mut tested_by_shard = HashMap::<Shard, HashSet<SeriesId>>::default();
     let mut memory = sources.budget.reservation();
     let mut prefetch = sources.start_prefetch();
     for index in 0..sources.metric_source_count() {
@@ -40,24 +44,34 @@ pub(crate) fn all_series(
         let deleted = sources.deleted_points(index)?;
         let source = sources.metric_source(index)?;
         let mut search = Search::new(sources, &source, deleted, select)?;
-        for entry in source.by_shard(sources, search.candidates.as_ref()).into_iter().flat_map(|of| of.1) {
-            if tested.contains(&search.index.series(entry)?.id) || !search.has_point(entry)? {
-                continue;
-            }
-            let dictionary = search.index.dictionary();
-            let view = search.index.series(entry)?;
-            if select.matches_metric(dictionary.metric_of(view)) {
-                let series = dictionary.series(view);
-                tested.insert(series.id);
-                memory.add(2 * size_of::<SeriesId>())?;
-                if select.matches(&series) {
+        let dictionary = search.index.dictionary();
+        let mut metric_matches = vec![None; dictionary.metrics.len()];
+        select.start_dictionary();
+        for (shard, entries) in source.by_shard(sources, search.candidates.as_ref()) {
+            let tested = tested_by_shard.entry(shard).or_default();
+            let earlier = tested.len();
+            // Charged in advance, and then reduced to the new ids.
+            memory.add(entries.len() * TESTED_ID_BYTES)?;
+            for entry in entries.iter().copied() {
+                if tested.contains(&search.index.series(entry)?.id) || !search.has_point(entry)? {
+                    continue;
+                }
+                let view = search.index.series(entry)?;
+                let matches_metric = &mut metric_matches[view.owner.metric as usize];
+                if !*matches_metric.get_or_insert_with(|| select.matches_metric(dictionary.metric_of(view))) {
+                    continue;
+                }
+                tested.insert(view.id);
+                if let Some(series) = select.select(dictionary, view) {
                     memory.add(weight::of_series(&series))?;
                     found.push(Arc::new(series));
                 }
             }
+            memory.release((entries.len() + earlier - tested.len()) * TESTED_ID_BYTES);
         }
     }
     found.sort_unstable_by_key(|series| series.id);
+    found.dedup_by_key(|series| series.id);
     Ok(found)
 }
 

@@ -1,21 +1,18 @@
 //! Counts stored series by metric and label, without reading their points. A histogram or summary is one stored
 //! series, and counts once under its family name.
 
+mod counter;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::sync::Arc;
 
-use foldhash::HashMap;
-use oteld_columnar::model::remote_write::Auxiliary;
-use oteld_columnar::model::{Metric, Series};
-use oteld_columnar::scan::{ScanBudget, SelectSeries, SeriesPredicate};
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
-use super::index_selector::IndexSelector;
-use super::labels::{LabelView, METRIC_NAME, Matchers};
+use self::counter::Counter;
+use super::labels::{METRIC_NAME, Matchers};
 use super::leaf::scope;
 use super::promotion::Promotion;
 use super::{CardinalityRequest, describe};
@@ -108,66 +105,11 @@ fn largest<K: Ord>(
 pub fn leaf(context: &LeafContext<'_>, request: &CardinalityRequest) -> Result<Cardinality, QueryError> {
     let CardinalityRequest { ref selectors, start_ms, end_ms } = *request;
     describe::listing(context.budget.profile(), "series counts", selectors, start_ms, end_ms);
-    let all = selectors.is_empty().then(Vec::new);
-    let selectors = selectors.iter().chain(&all).map(|matchers| Matchers::new(matchers));
+    let all = Matchers::new(&[])?;
+    let selectors = selectors.iter().map(|matchers| Matchers::new(matchers));
     let selectors: Vec<Matchers> = selectors.collect::<Result<_, _>>()?;
     let promotion = Promotion::new(&context.limits.promoted_attributes);
-    let mut counter = Counter {
-        selectors: selectors.iter().map(|matchers| IndexSelector::new(matchers, &promotion)).collect(),
-        counts: HashMap::default(),
-        budget: context.budget,
-        result: Ok(()),
-    };
+    let mut counter = Counter::new(&selectors, &all, &promotion, context.budget);
     context.scan.series(&scope(context, start_ms, end_ms), context.budget, &mut counter)?;
-    counter.result?;
-    let labels = counter.counts.into_iter().map(|(name, values)| (name, values.into_iter().collect()));
-    Ok(Cardinality { labels: labels.collect() })
-}
-
-/// A series selector that counts the matching series and selects none, so that the scan retains nothing.
-struct Counter<'a> {
-    selectors: Vec<IndexSelector<'a>>,
-    counts: HashMap<String, HashMap<String, u64>>,
-    budget: &'a ScanBudget,
-    result: Result<(), QueryError>,
-}
-
-impl SelectSeries for Counter<'_> {
-    fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
-        self.result.is_ok()
-            && Auxiliary::of(metric).is_none()
-            && self.selectors.iter_mut().any(|selector| selector.matches_metric(metric))
-    }
-
-    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
-        // Predicates are a conjunction, so they cannot express several selectors.
-        if let [selector] = &mut self.selectors[..] {
-            selector.each_predicate(visit);
-        }
-    }
-
-    fn matches(&mut self, series: &Series) -> bool {
-        for selector in &mut self.selectors {
-            if self.result.is_err() || !selector.matches_metric(&series.metric) || !selector.matches(series) {
-                continue;
-            }
-            let mut new_bytes = 0;
-            selector.labels_of(series).each(|name, value| {
-                if let Some(count) = self.counts.get_mut(name).and_then(|values| values.get_mut(value)) {
-                    *count += 1;
-                    return;
-                }
-                let values = self.counts.entry(name.to_owned()).or_default();
-                // The entry is in a hash map first, and then in the reply.
-                new_bytes +=
-                    2 * ENTRY_BYTES + value.len() + if values.is_empty() { name_bytes(name) } else { 0 };
-                values.insert(value.to_owned(), 1);
-            });
-            if new_bytes > 0 {
-                self.result = self.budget.reserve(new_bytes).map_err(QueryError::from);
-            }
-            break;
-        }
-        false
-    }
+    counter.finish()
 }
