@@ -28,7 +28,7 @@ pub use level::{LEVEL_CLASSIFIER, level_matcher};
 pub use parse::{format_query, parse, parse_selector};
 pub use plan::validate_log_query;
 pub use plan::{MetricPlan, Plan, QueryParameters, QueryTime, plan};
-pub use request::{Direction, EntriesRequest, SamplesRequest, StreamsRequest, VolumesRequest};
+pub use request::{Direction, EntriesRequest, LabelListing, SamplesRequest, StreamsRequest, VolumesRequest};
 pub use series_labels::SeriesLabels;
 pub use view::Labels;
 

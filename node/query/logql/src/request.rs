@@ -23,6 +23,24 @@ pub enum Direction {
 pub struct StreamsRequest {
     pub selectors: Vec<Vec<Matcher>>,
     pub time_unix_nano: Range<u64>,
+    #[serde(default, skip_serializing_if = "LabelListing::is_sets")]
+    pub listing: LabelListing,
+}
+
+/// What a caller takes from the label sets of streams. A storage node may reduce them to that; one of version 0.1.0 does not.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum LabelListing {
+    #[default]
+    Sets,
+    Names,
+    /// The values of the label with this name.
+    Values(String),
+}
+
+impl LabelListing {
+    fn is_sets(&self) -> bool {
+        *self == LabelListing::Sets
+    }
 }
 
 /// A request for the entry and byte counts of each matching stream.

@@ -16,6 +16,7 @@ use super::*;
 mod bodies;
 mod differential;
 mod imperfect;
+mod listings;
 mod maps;
 mod metric;
 

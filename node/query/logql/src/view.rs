@@ -233,6 +233,26 @@ fn is_pushed(stream: &Stream) -> bool {
     &*stream.scope.name == Scope::LOKI_PUSH
 }
 
+/// The properties of a stream that determine the names of its labels.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct LabelKeys<'s> {
+    is_pushed: bool,
+    pub(super) keys: Vec<&'s str>,
+}
+
+impl<'s> LabelKeys<'s> {
+    /// Returns `None` if the names also depend on a value, because it is empty or a map.
+    pub(super) fn of(stream: &'s Stream) -> Option<Self> {
+        let key = |(key, value): (&'s str, &AnyValue)| match value {
+            AnyValue::String(text) if text.is_empty() => None,
+            AnyValue::Empty | AnyValue::Bytes(_) | AnyValue::KeyValues(_) => None,
+            _ => Some(key),
+        };
+        let keys = stream.resource.attributes.iter().map(key).collect::<Option<_>>()?;
+        Some(LabelKeys { is_pushed: is_pushed(stream), keys })
+    }
+}
+
 /// Returns the labels that identify a stream in Loki.
 fn stream_labels(stream: &Stream) -> Labels {
     let mut labels = Labels::new();

@@ -191,8 +191,15 @@ async fn stream_listings_are_charged() {
     let mut harness = Harness::new(logs(12_000, 12_000, |_| "line".to_owned())).await;
     let selector = logql::parse_selector(ALL, 100).unwrap();
     let time_unix_nano = START..START + SECOND;
-    let streams = logql::StreamsRequest { selectors: Vec::new(), time_unix_nano: time_unix_nano.clone() };
-    harness.run("streams", Some(streams), |replies, _| Ok(replies));
+    for listing in [
+        logql::LabelListing::Sets,
+        logql::LabelListing::Names,
+        logql::LabelListing::Values("service_name".to_owned()),
+    ] {
+        let streams =
+            logql::StreamsRequest { selectors: Vec::new(), time_unix_nano: time_unix_nano.clone(), listing };
+        harness.run("streams", Some(streams), |replies, _| Ok(replies));
+    }
     harness
         .run("volumes", Some(logql::VolumesRequest { selector, time_unix_nano }), |replies, _| Ok(replies));
 }

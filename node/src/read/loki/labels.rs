@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::{Path, State};
 use axum::response::Response;
-use oteld_query::logql::{Labels, Matcher, StreamsRequest};
+use oteld_query::logql::{LabelListing, Labels, Matcher, StreamsRequest};
 use serde::Serialize;
 use serde_json::json;
 
@@ -21,7 +21,7 @@ pub(super) async fn names(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
-    let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
+    let (streams, incomplete) = streams(&state, &parameters, selectors, LabelListing::Names).await?;
     let names: BTreeSet<_> = streams.into_iter().flat_map(Labels::into_keys).collect();
     list(names, &parameters, incomplete)
 }
@@ -33,7 +33,8 @@ pub(super) async fn values(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
-    let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
+    let (streams, incomplete) =
+        streams(&state, &parameters, selectors, LabelListing::Values(name.clone())).await?;
     let values: BTreeSet<_> = streams.into_iter().filter_map(|mut labels| labels.remove(&name)).collect();
     list(values, &parameters, incomplete)
 }
@@ -44,7 +45,7 @@ pub(super) async fn series(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let selectors = parameters.selectors(&state.env.tasks).await?;
-    let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
+    let (streams, incomplete) = streams(&state, &parameters, selectors, LabelListing::Sets).await?;
     list(streams, &parameters, incomplete)
 }
 
@@ -65,7 +66,7 @@ pub(super) async fn detected(
     parameters: Parameters,
 ) -> Result<Response, LokiError> {
     let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
-    let (streams, incomplete) = streams(&state, &parameters, selectors).await?;
+    let (streams, incomplete) = streams(&state, &parameters, selectors, LabelListing::Sets).await?;
     let mut values: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, value) in streams.into_iter().flatten() {
         values.entry(name).or_default().insert(value);
@@ -79,9 +80,10 @@ async fn streams(
     state: &ReadState,
     parameters: &Parameters,
     selectors: Vec<Vec<Matcher>>,
+    listing: LabelListing,
 ) -> Result<(BTreeSet<Labels>, Vec<String>), LokiError> {
     let time_unix_nano = parameters.times(LABELS_SINCE_NANOS)?;
-    let request = StreamsRequest { selectors, time_unix_nano };
+    let request = StreamsRequest { selectors, time_unix_nano, listing };
     let found = run(state, &parameters.tenant, request, LeafOptions::default()).await?;
     Ok((found.value.into_iter().flatten().collect(), found.incomplete))
 }

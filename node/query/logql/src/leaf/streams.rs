@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foldhash::HashSet;
 use oteld_columnar::model::Signal;
 use oteld_columnar::scan::{Flow, Phase, ScanError, ScanRequest};
+use oteld_env::cancellation_point;
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
 use serde::{Deserialize, Serialize};
 
 use super::super::matcher::CompiledSelector;
 use super::super::pipeline::Frame;
-use super::super::request::{StreamsRequest, VolumesRequest};
+use super::super::request::{LabelListing, StreamsRequest, VolumesRequest};
 use super::super::selector::StreamSelector;
-use super::super::view::{Labels, StreamView};
+use super::super::view::{LabelKeys, Labels, StreamView};
 use super::too_many_series;
 use crate::view::log_labels_bytes;
 
@@ -29,18 +31,41 @@ pub struct StreamVolume {
 /// can map to the same label set.
 pub fn streams(
     context: &LeafContext<'_>,
-    StreamsRequest { selectors, time_unix_nano }: &StreamsRequest,
+    StreamsRequest { selectors, time_unix_nano, listing }: &StreamsRequest,
 ) -> Result<Vec<Labels>, QueryError> {
     let selectors: Vec<_> =
         selectors.iter().map(|selector| CompiledSelector::new(selector)).collect::<Result<_, _>>()?;
     let streams = context.scan.streams(Signal::Logs, &context.scope(time_unix_nano), context.budget)?;
     let mut found = BTreeSet::new();
-    for stream in streams {
-        let view = StreamView::new(&stream);
-        if (selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&view)))
-            && found.insert(view.labels().clone())
-        {
-            context.budget.reserve(log_labels_bytes(view.labels()))?;
+    // Streams with the same keys have the same label names.
+    let mut seen_keys = HashSet::default();
+    let mut memory = context.budget.reservation();
+    for stream in &streams {
+        cancellation_point();
+        let view = StreamView::new(stream);
+        if !selectors.is_empty() && !selectors.iter().any(|selector| selector.matches(&view)) {
+            continue;
+        }
+        let labels = match listing {
+            LabelListing::Sets => view.labels().clone(),
+            LabelListing::Names => {
+                if let Some(keys) = LabelKeys::of(stream) {
+                    let bytes = 2 * size_of_val(&keys) + size_of_val(&keys.keys[..]);
+                    if !seen_keys.insert(keys) {
+                        continue;
+                    }
+                    memory.add(bytes)?;
+                }
+                Arc::new(view.labels().keys().map(|name| (name.clone(), String::new())).collect())
+            }
+            LabelListing::Values(name) => {
+                let Some(value) = view.label(name) else { continue };
+                Arc::new(Labels::from([(name.clone(), value.to_owned())]))
+            }
+        };
+        let bytes = log_labels_bytes(&labels);
+        if found.insert(labels) {
+            context.budget.reserve(bytes)?;
         }
         if found.len() > context.limits.series_max {
             return Err(too_many_series(context.limits));
