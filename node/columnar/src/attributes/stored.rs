@@ -88,23 +88,29 @@ impl StoredColumn<'_> {
         Ok(Some(result))
     }
 
-    /// Sets the element of `found` for each chosen row whose value passes a test. `test` receives only the values that exist,
-    /// and returns a result for each, or nothing if none passes. The column must be no group, and must not repeat.
+    /// Sets the element of `found` for each chosen row whose value in `columns` passes a test. `test` receives only the values
+    /// that exist, and returns a result for each, or nothing if none passes. Returns false without searching if
+    /// [`StoredColumn::coalesce`] would return `None`.
     pub(crate) fn search(
-        self,
+        columns: Vec<Self>,
         shapes: &[u32],
         at: Positions<'_>,
         test: impl Fn(&Vector) -> Vec<bool>,
         found: &mut [bool],
-    ) -> Result<(), FormatError> {
-        let (values, is_present) = self.present_values(shapes, at)?;
-        let results = test(&values);
-        if results.contains(&true) {
-            let rows = found.iter_mut().enumerate();
-            let present = rows.filter(|(row, _)| is_present.as_ref().is_none_or(|mask| mask[*row]));
-            present.zip(results).for_each(|((_, is_found), passes)| *is_found |= passes);
+    ) -> Result<bool, FormatError> {
+        if columns.iter().any(|column| column.code == GROUP) || StoredColumn::repeat(&columns) {
+            return Ok(false);
         }
-        Ok(())
+        for column in columns {
+            let (values, is_present) = column.present_values(shapes, at)?;
+            let results = test(&values);
+            if results.contains(&true) {
+                let rows = found.iter_mut().enumerate();
+                let present = rows.filter(|(row, _)| is_present.as_ref().is_none_or(|mask| mask[*row]));
+                present.zip(results).for_each(|((_, is_found), passes)| *is_found |= passes);
+            }
+        }
+        Ok(true)
     }
 
     fn vector(self, shapes: &[u32], at: Positions<'_>) -> Result<Vector, FormatError> {

@@ -32,7 +32,7 @@ impl<'a> From<&'a AnyValue> for Scalar<'a> {
 static EMPTY_VALUE: AnyValue = AnyValue::Empty;
 
 impl<'a> Scalar<'a> {
-    pub(crate) const EMPTY: Scalar<'a> = Scalar::Other(&EMPTY_VALUE);
+    pub const EMPTY: Scalar<'a> = Scalar::Other(&EMPTY_VALUE);
 
     /// Same as [`values::type_code`].
     #[inline]
@@ -56,7 +56,7 @@ impl<'a> Scalar<'a> {
         }
     }
 
-    pub(crate) fn to_value(self) -> Cow<'a, AnyValue> {
+    pub fn to_value(self) -> Cow<'a, AnyValue> {
         Cow::Owned(match self {
             Scalar::Text(text) => text.into(),
             Scalar::Bool(value) => value.into(),

@@ -50,13 +50,7 @@ impl<'a> ColumnBatch<'a> {
     ) -> Result<bool, FormatError> {
         let table = self.attribute_table()?;
         let stored = table.open(self.page(), std::slice::from_ref(column))?;
-        if column.is_group() || StoredColumn::repeat(&stored) {
-            return Ok(false);
-        }
-        for stored in stored {
-            stored.search(table.shapes(), self.positions(), &test, found)?;
-        }
-        Ok(true)
+        StoredColumn::search(stored, table.shapes(), self.positions(), test, found)
     }
 
     /// Returns the top-level attribute keys that occur in the selected rows. A key may be repeated.

@@ -52,6 +52,10 @@ impl<'a> ColumnBatch<'a> {
 }
 
 impl MapBodies<'_, '_> {
+    pub fn row_count(&self) -> usize {
+        self.batch.len()
+    }
+
     /// Returns whether the body of each row is a map whose members are columns.
     pub fn are_groups(&self) -> Result<Vec<bool>, FormatError> {
         let mut roots = self.table.columns(str::is_empty);
@@ -88,6 +92,17 @@ impl MapBodies<'_, '_> {
     /// Returns whether some row of the page has several values or groups in `columns`.
     pub fn repeat(&self, columns: &[AttributeColumn]) -> Result<bool, FormatError> {
         Ok(StoredColumn::repeat(&open_fields(&self.table, self.batch.page(), columns)?))
+    }
+
+    /// Same as [`ColumnBatch::search_attribute`].
+    pub fn search(
+        &self,
+        column: &AttributeColumn,
+        test: impl Fn(&Vector) -> Vec<bool>,
+        found: &mut [bool],
+    ) -> Result<bool, FormatError> {
+        let stored = open_fields(&self.table, self.batch.page(), std::slice::from_ref(column))?;
+        StoredColumn::search(stored, &self.table.shapes, self.batch.positions(), test, found)
     }
 
     /// Same as [`ColumnBatch::attribute_values`].

@@ -1,5 +1,7 @@
 //! Line filters, and the literals by which they search the text index and skip lines.
 
+use std::sync::OnceLock;
+
 use memchr::memmem::Finder;
 use oteld_columnar::scan::{ColumnBatch, FormatError, SubstringFilter, TextFilter};
 use oteld_env::cancellation_point;
@@ -11,6 +13,7 @@ use regex_syntax::hir::{Hir, HirKind};
 use super::super::ast::{LineFilter, LineOp};
 use super::super::matcher;
 use super::ip::IpRange;
+use super::map_search::MapSearch;
 use super::pattern::LinePattern;
 
 /// A line filter with its expressions compiled.
@@ -19,6 +22,8 @@ pub(super) struct CompiledLine {
     values: Vec<LineValue>,
     /// For each value, a substring of every line that matches it.
     needles: Vec<Option<Finder<'static>>>,
+    /// Compiled for the first page with bodies that are not strings.
+    map_search: OnceLock<MapSearch>,
 }
 
 enum LineValue {
@@ -41,7 +46,8 @@ impl CompiledLine {
             LineOp::Ip | LineOp::NotIp => Ok(LineValue::Ip(IpRange::new(value)?)),
         });
         let values: Vec<LineValue> = values.collect::<Result<_, QueryError>>()?;
-        Ok(CompiledLine { negative, needles: values.iter().map(LineValue::needle).collect(), values })
+        let needles = values.iter().map(LineValue::needle).collect();
+        Ok(CompiledLine { negative, values, needles, map_search: OnceLock::new() })
     }
 
     pub(super) fn matches(&self, line: &str) -> bool {
@@ -50,10 +56,20 @@ impl CompiledLine {
 
     /// Returns whether each stored body passes.
     pub(super) fn evaluate(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
-        match self.search(batch)? {
-            Some(passes) => Ok(passes),
-            None => Ok(batch.bodies()?.map(|line| self.matches(&scalar_text(line)))),
+        if let Some(passes) = self.search(batch)? {
+            return Ok(passes);
         }
+        let candidates =
+            self.map_search.get_or_init(|| MapSearch::new(&self.any_value())).candidates(batch)?;
+        let results = batch.subset(&candidates).bodies()?.map(|line| self.matches(&scalar_text(line)));
+        let mut passes = vec![self.negative; batch.len()];
+        let tested = passes.iter_mut().zip(&candidates).filter(|(_, is_candidate)| **is_candidate);
+        tested.zip(results).for_each(|((passes, _), result)| *passes = result);
+        Ok(passes)
+    }
+
+    fn any_value(&self) -> SubstringFilter {
+        SubstringFilter::Any(self.values.iter().map(LineValue::body_filter).collect())
     }
 
     /// Evaluates the filter on encoded bodies; `None` if the batch has a body that is not a string.
@@ -71,8 +87,7 @@ impl CompiledLine {
 
     /// Returns the same filter in the terms of the text index.
     pub(super) fn body_filter(&self) -> SubstringFilter {
-        let any = SubstringFilter::Any(self.values.iter().map(LineValue::body_filter).collect());
-        if self.negative { SubstringFilter::Not(any.into()) } else { any }
+        if self.negative { SubstringFilter::Not(self.any_value().into()) } else { self.any_value() }
     }
 }
 

@@ -20,8 +20,8 @@ use super::stored_fields::StoredLabels;
 const MARKER: &str = "marker";
 
 impl Parser {
-    /// Extracts the labels `names` from the map bodies of a batch, except those in which a label can come from an array or
-    /// from a map that is stored whole. Returns `None` if a label can come from a repeated key or from too many columns.
+    /// Extracts the labels `names` from the map bodies of a batch, except those in which a label can come from a map that is
+    /// stored whole. Returns `None` if a label can come from a repeated key or from too many columns.
     pub(super) fn run_on_maps(
         &self,
         maps: &MapBodies<'_, '_>,
@@ -41,6 +41,10 @@ impl Parser {
             }
         }
         columns.retain(|column| !column.is_unset());
+        // If several expressions set one label, the result depends on which of their values a row has.
+        let has_unique_labels =
+            BTreeSet::from_iter(fields.iter().map(|(label, _)| label)).len() == fields.len();
+        let arrays = Vec::from_iter(columns.extract_if(.., |column| column.is_array() && has_unique_labels));
         let opaque = Vec::from_iter(columns.extract_if(.., |column| column.is_array() || column.is_map()));
         let mut is_parsed = maps.are_groups()?;
         combine(&mut is_parsed, &maps.have_any(&opaque)?, |is_group, is_opaque| is_group & !is_opaque);
@@ -50,19 +54,51 @@ impl Parser {
         self.run("{}", &mut sink);
         for (row, column) in (1..).zip(&columns) {
             sink.row = row;
-            self.run(&probe(&maps.keys(column)), &mut sink);
+            self.run(&line_of(&maps.keys(column), MARKER.into()), &mut sink);
         }
 
+        // Without expressions, the parser skips arrays.
+        let Some(of_arrays) =
+            self.run_on_arrays(maps, if fields.is_empty() { &[] } else { &arrays }, names)?
+        else {
+            return Ok(None);
+        };
+
         let mut labels = Vec::with_capacity(names.len());
-        for probed in sink.finish() {
+        for (probed, of_arrays) in sink.finish().into_iter().zip(of_arrays) {
             let sources =
                 (1..).zip(&columns).filter(|(row, _)| probed.get(*row) == Some(Scalar::Text(MARKER)));
             let sources = Vec::from_iter(sources.map(|(_, column)| column.clone()));
-            let Some(mut values) = maps.values(&sources)? else { return Ok(None) };
+            let Some(values) = maps.values(&sources)? else { return Ok(None) };
+            let mut values = values.coalesce(of_arrays);
             values.retain(&is_parsed);
             labels.push(with_default(values.scatter(&is_parsed), probed.get(0), &is_parsed));
         }
         Ok(Some(StoredLabels { is_parsed, labels }))
+    }
+
+    /// Returns the non-empty values that the labels `names` get from the columns `arrays`. Parses a line with only the array.
+    fn run_on_arrays(
+        &self,
+        maps: &MapBodies<'_, '_>,
+        arrays: &[AttributeColumn],
+        names: &BTreeSet<&str>,
+    ) -> Result<Option<Vec<Vector>>, FormatError> {
+        let mut labels = vec![Vector::nulls(maps.row_count()); names.len()];
+        for column in arrays {
+            let Some(values) = maps.values(std::slice::from_ref(column))? else { return Ok(None) };
+            let keys = maps.keys(column);
+            let mut sink = VectorSink::new(names, values.len());
+            for (row, array) in (0..values.len()).filter_map(|row| Some((row, values.get(row)?))) {
+                sink.row = row;
+                self.run(&line_of(&keys, array.to_value().into_owned()), &mut sink);
+            }
+            let parsed =
+                sink.finish().into_iter().map(|label| label.null_if(|value| value == Scalar::Text("")));
+            labels =
+                labels.into_iter().zip(parsed).map(|(earlier, parsed)| earlier.coalesce(parsed)).collect();
+        }
+        Ok(Some(labels))
     }
 }
 
@@ -85,9 +121,10 @@ fn leading_keys(steps: &[Step]) -> Vec<&str> {
     steps.iter().map_while(|step| if let Step::Key(key) = step { Some(key.as_str()) } else { None }).collect()
 }
 
-fn probe(keys: &[&str]) -> String {
+/// Returns a line that has only `value`, at `keys`.
+fn line_of(keys: &[&str], value: AnyValue) -> String {
     let enclose = |value: AnyValue, key: &&str| AnyValue::KeyValues(Attributes::from_iter([(*key, value)]));
-    value_text(&keys.iter().rfold(MARKER.into(), enclose)).into_owned()
+    value_text(&keys.iter().rfold(value, enclose)).into_owned()
 }
 
 /// Fills the nulls of `values` with `default`, in the rows at which `mask` is true.

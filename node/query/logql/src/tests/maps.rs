@@ -1,8 +1,9 @@
 //! Tests of nested maps, in bodies and attributes, whose members a segment stores as columns.
 
-use oteld_columnar::model::{AnyValue, Attributes};
+use oteld_columnar::model::{AnyValue, Attributes, value_text};
 use oteld_columnar::scan::Counter;
 use oteld_env::Random;
+use oteld_query_foundation::regexp;
 use oteld_query_testing::{START, TestStore, expand, pick, stream};
 
 use super::bodies::{flushed, instant};
@@ -17,7 +18,7 @@ const GRAMMAR: &[(&str, &str)] = &[
     (
         "parser",
         r#"; ; | json; | json; | json; | json a="b", b="a.b"; | json a_a=`["a.b"]`, a="a[0]"; | json a="a.a", a="b";
-        | json b="b.a.a" | json; | logfmt; | unpack"#,
+        | json a="a[1]", b="b.a[0]", a_b="a.b[2].a"; | json a="b[0]", a="a[1]"; | json b="b.a.a" | json; | logfmt; | unpack"#,
     ),
     ("filter", r#"; ; | $label="x"; | $label!=""; | $label > 1; | $label=~"t.*|N.*"; |= `"b":"x"`"#),
     (
@@ -33,7 +34,10 @@ fn map(random: &Random, keys: &[&str], depth: u32, may_repeat: bool) -> Attribut
     for _ in 0..random.in_range(0..4) {
         let key = pick(random, keys);
         let value = match random.in_range(0..if depth > 0 { 40 } else { 20 }) {
-            0 if may_repeat => AnyValue::Array(vec!["x".into(), 2.into()]),
+            0 | 8 | 9 => {
+                let last = AnyValue::KeyValues(Attributes::from_iter([("a", true)]));
+                AnyValue::Array(["x".into(), 2.into(), last][..random.in_range(0..4) as usize].to_vec())
+            }
             1 => AnyValue::Empty,
             2 => AnyValue::Bytes(b"x"[..].into()),
             3 => true.into(),
@@ -86,6 +90,36 @@ async fn labels_of_nested_maps_equal_the_model() {
         non_empty += usize::from(check_metric_query(&text, &instant(&text), &rows, &store, &budget));
     }
     assert!(non_empty > 300, "only {non_empty} results are non-empty");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn line_filters_on_any_part_of_a_map_equal_the_model() {
+    let random = &Random::from_seed(4);
+    // Ids keep the text index from deciding.
+    let record = |shard: u32| {
+        let mut body = map(random, &["a1", "b", "a.b", "", "k\ty", "地域"], 2, shard.is_multiple_of(3));
+        body.0.push(("id".into(), format!("U{}\n{}", random.in_range(0..9), random.in_range(0..9)).into()));
+        let body = if random.in_range(0..8) == 0 { "text 7".into() } else { AnyValue::KeyValues(body) };
+        LogRecord { body, ..LogRecord::default() }
+    };
+    let (rows, store) = dataset(random, record).await;
+    for _ in 0..600 {
+        let line = Vec::from_iter(value_text(&pick(random, &Vec::from_iter(&rows)).record.body).chars());
+        let start = random.in_range(0..line.len() as u64) as usize;
+        let part = String::from_iter(line[start..].iter().take(random.in_range(1..9) as usize));
+        let pattern = regexp::escape(&part);
+        let filters = [
+            format!("|= `{part}`"),
+            format!("!= `{part}`"),
+            format!("|= `{part}` or `u3`"),
+            format!("|~ `(?i){}`", regexp::escape(&part.to_uppercase())),
+            format!("!~ `{pattern}.*7|^text`"),
+            format!("| contains(`{part}`)"),
+        ];
+        let filter = pick(random, &filters.each_ref());
+        let text = format!(r#"sum(bytes_over_time({{service_name=~".+"}} {filter} [1h]))"#);
+        check_metric_query(&text, &instant(&text), &rows, &store, &ScanBudget::unlimited());
+    }
 }
 
 /// Gives some of the maps in `map`, and possibly `map` itself, so many keys that a segment stores them whole.
