@@ -21,8 +21,11 @@ use crate::segment::paths::segment_path;
 use crate::segment::trash::{PartialFileGuard, PendingSegments};
 use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
 
-/// Maximum encoded bytes of log records or spans that a flush decodes and sorts at once. A lower limit uses less memory
-/// but decodes each batch more often.
+/// A flush decodes and sorts its log records or spans in about this many runs. More runs use less memory, but decode each batch
+/// more often.
+const RUN_COUNT: u64 = 16;
+/// The bounds of a run, in encoded bytes.
+const RUN_BYTES_MIN: u64 = 2 << 20;
 const RUN_BYTES_MAX: u64 = 16 << 20;
 
 /// Maximum encoded bytes of log records or spans that one shard and tenant add to a segment. They are sorted together, and
@@ -136,6 +139,9 @@ fn slices(groups: Groups) -> Vec<Groups> {
 /// Splits `groups` (one per shard and tenant) into consecutive runs that each fit in memory. A flush then
 /// decodes each batch once per run instead of once per group.
 fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
+    let total_bytes: u64 = groups.values().flatten().map(MemPart::byte_count).sum();
+    let bytes_max =
+        bound("flush run", (total_bytes / RUN_COUNT).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX) as usize) as u64;
     let mut runs = Vec::new();
     let mut run = Vec::new();
     let mut bytes = 0;
@@ -143,7 +149,7 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
         run.push((shard, tenant, parts));
         let overhead = |part: &MemPart| CHUNK_OVERHEAD_BYTES / part.batch.parts().len() as u64;
         bytes += parts.iter().map(|part| part.byte_count() + overhead(part)).sum::<u64>();
-        if bytes > bound("flush run", RUN_BYTES_MAX as usize) as u64 {
+        if bytes > bytes_max {
             runs.push(std::mem::take(&mut run));
             bytes = 0;
         }

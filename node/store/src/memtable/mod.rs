@@ -34,17 +34,19 @@ const PART_OVERHEAD_BYTES: u64 = 256;
 /// A memtable is flushed early once queries have read each log record or span this many times on average.
 const READS_WORTH_A_FLUSH: u64 = 32;
 
-/// Memtables that have only log records are flushed at a quarter of the configured size, but no earlier than at this size.
-const LOG_FLUSH_BYTES_MIN: u64 = 64 << 20;
+/// A memtable without points and spans is flushed at an eighth of the configured size, but no earlier than at this size.
+/// The segments of smaller ones would need a second round of merges to become complete.
+const EARLY_FLUSH_BYTES_MIN: u64 = 48 << 20;
 
-/// Returns the size in bytes at which a memtable is flushed, given the configured size and that of the unflushed points and
-/// spans.
-///
-/// Large flushes save work for points, because each segment repeats its series, and for spans (ADR 70). Log records are merged
-/// in any case, so they get all of the memory only if the other signals have about a fifth of it.
-pub(crate) fn flush_threshold(bytes_max: u64, point_and_span_bytes: u64) -> u64 {
-    let of_logs = (bytes_max / 4).max(LOG_FLUSH_BYTES_MIN);
-    of_logs.saturating_add(point_and_span_bytes.saturating_mul(4)).min(bytes_max)
+/// About the size of a small span in a batch.
+const SMALL_SPAN_BYTES: u64 = 128;
+
+/// Returns the size in bytes at which a memtable is flushed, given the configured size and the
+/// [bytes that gain from a large flush](Memtable::bytes_worth_batching). The memtable gets all of the memory only if those
+/// are about a fifth of it.
+pub(crate) fn flush_threshold(bytes_max: u64, bytes_worth_batching: u64) -> u64 {
+    let early = (bytes_max / 8).max(EARLY_FLUSH_BYTES_MIN);
+    early.saturating_add(bytes_worth_batching.saturating_mul(4)).min(bytes_max)
 }
 
 /// A reference to one request part of an in-memory batch.
@@ -265,8 +267,9 @@ pub(crate) struct PinnedBucket {
 pub(crate) struct Memtable {
     buckets: BTreeMap<(Signal, Window), Arc<Bucket>>,
     bytes: u64,
-    /// The part of `bytes` that belongs to log records.
+    /// The parts of `bytes` that belong to log records and to spans.
     log_bytes: u64,
+    span_bytes: u64,
     /// The series lists that the batches use, by definition hash, and their encoded size.
     list_bytes: u64,
     series_lists: HashSet<u128>,
@@ -291,8 +294,10 @@ impl Memtable {
         self.since_unix_nano.get_or_insert(now_unix_nano);
         let bytes = batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
         self.bytes += bytes;
-        if batch.signal() == Signal::Logs {
-            self.log_bytes += bytes;
+        match batch.signal() {
+            Signal::Logs => self.log_bytes += bytes,
+            Signal::Traces => self.span_bytes += bytes,
+            Signal::Metrics => {}
         }
         if batch.signal() == Signal::Metrics {
             let new_lists = batch.series_lists().filter(|list| self.series_lists.insert(list.hash));
@@ -356,9 +361,11 @@ impl Memtable {
         self.bytes + head::LIST_EXPANSION * self.list_bytes + head::POINT_BYTES * points + distributions
     }
 
-    /// The part of [`Memtable::bytes`] that belongs to points and spans.
-    pub(crate) fn point_and_span_bytes(&self) -> u64 {
-        self.bytes() - self.log_bytes
+    /// The part of [`Memtable::bytes`] for which a large flush saves work. That is all points, because each segment repeats
+    /// its series, and a little of each span, because the saving is per span (ADR 70). Log records are merged in any case.
+    pub(crate) fn bytes_worth_batching(&self) -> u64 {
+        let spans = self.rows.get(&Signal::Traces).unwrap_or(&0);
+        self.bytes() - self.log_bytes - self.span_bytes.saturating_sub(spans * SMALL_SPAN_BYTES)
     }
 
     /// Approximate size of the batches in bytes, which their segments do not exceed.
@@ -435,19 +442,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_memtables_of_mostly_logs_are_flushed_early() {
+    fn memtables_with_little_worth_batching_are_flushed_early() {
         const MIB: u64 = 1 << 20;
         let flushed_at_mib = |max_mib: u64, percent_of_others: u64| {
             let is_full =
                 |mib: &u64| mib * MIB >= flush_threshold(max_mib * MIB, mib * MIB * percent_of_others / 100);
             (1..).find(is_full).unwrap()
         };
-        assert_eq!([0, 10, 20, 100].map(|percent| flushed_at_mib(256, percent)), [64, 107, 256, 256]);
-        assert_eq!([16, 64, 128, 1024].map(|max_mib| flushed_at_mib(max_mib, 0)), [16, 64, 64, 256]);
+        assert_eq!([0, 10, 20, 100].map(|percent| flushed_at_mib(256, percent)), [48, 80, 240, 256]);
+        assert_eq!([16, 64, 128, 1024].map(|max_mib| flushed_at_mib(max_mib, 0)), [16, 48, 48, 128]);
     }
 
     #[test]
-    fn size_of_points_and_spans_excludes_logs() {
+    fn points_and_the_start_of_each_span_are_worth_batching() {
         let tenant = Tenant::default();
         let request = RequestId(1);
         let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..1000, request };
@@ -457,8 +464,12 @@ mod tests {
                 PartRows { request, digest: 1, tenant: tenant.clone(), shard: Shard(0), epoch: 1, rows };
             let mut memtable = Memtable::default();
             memtable.insert(&Batch::encode(signal, vec![part]), &[0], 0);
-            let expected = if signal == Signal::Logs { 0 } else { memtable.bytes() };
-            assert_eq!(memtable.point_and_span_bytes(), expected);
+            let expected = match signal {
+                Signal::Metrics => memtable.bytes(),
+                Signal::Logs => 0,
+                Signal::Traces => 5 * SMALL_SPAN_BYTES,
+            };
+            assert_eq!(memtable.bytes_worth_batching(), expected);
         }
     }
 
