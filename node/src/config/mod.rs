@@ -168,8 +168,8 @@ pub struct IngestConfig {
 #[serde(default)]
 pub struct StorageConfig {
     /// Memtable size, including the index of its points, that triggers a flush. Writes slow down at 1.5 times this size
-    /// and are refused at twice this size. A node that has only logs flushes and slows down as if the size were a quarter, down to
-    /// 64 MiB.
+    /// and are refused at twice this size. A node that has only logs or large spans flushes and slows down as if the size were
+    /// an eighth, down to 48 MiB.
     #[serde(with = "units::size")]
     pub memtable_bytes_max: u64,
     /// Number of unflushed log and span parts, one per request and shard, that triggers a flush. Queries scan them without
@@ -189,6 +189,7 @@ pub struct StorageConfig {
     pub query_memory_bytes_max: u64,
     /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries). Tiered spans take
     /// at most half of it. Background jobs keep summaries of segments in up to half as much again, but at most 20 MiB.
+    /// Long texts that segments store once are cached in up to a quarter as much again.
     #[serde(with = "units::size")]
     pub segment_cache_bytes_max: u64,
     /// Capacity of the cache of the resources, scopes and series that fronts reference by hash. It needs about 64

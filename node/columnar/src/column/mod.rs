@@ -10,6 +10,7 @@ mod error;
 pub mod compression;
 pub mod gather;
 mod heap;
+pub mod linked;
 pub mod postings;
 mod reader;
 mod scalar;

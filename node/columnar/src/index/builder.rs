@@ -46,6 +46,15 @@ const BITS_MAX: [f64; FIRST_FILTER_KINDS] = [18.0, 12.0, 6.0];
 const FIELD_WORD_BITS: RangeInclusive<usize> = 2..=10;
 const FIELD_IDENTIFIER_BITS: RangeInclusive<usize> = 0..=8;
 
+/// The sizes of a page that limit its indexes.
+#[derive(Clone, Copy, Debug)]
+pub struct PageSize {
+    /// The size on disk. It limits the posting lists, which grow with every repetition of a text.
+    pub stored_bytes: usize,
+    /// The same, with linked columns expanded. It limits the filters, which save a scan of that much.
+    pub scanned_bytes: usize,
+}
+
 /// The indexed columns of a page of log records, each with one element per row.
 pub struct LogColumns<'a> {
     pub streams: &'a [&'a Stream],
@@ -92,24 +101,28 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Indexes the next page, which has log records and takes `page_bytes` on disk. Builds only what `version` can have.
+    /// Indexes the next page, which has log records. Builds only what `version` can have.
     pub fn add_logs(
         &mut self,
         logs: &LogColumns<'_>,
-        page_bytes: usize,
+        size: PageSize,
         version: SegmentVersion,
     ) -> PageSummary {
         self.values.clear();
         let keys = self.add_attributes(logs.attributes, None);
         let summary = self.list_keys(keys, &[logs.attributes], version);
         self.values.extend(logs.trace_ids.chunk_by(|a, b| a == b).map(|run| trace_id_hash(&run[0])));
-        let available = page_bytes * FILTERS_PERCENT / 100;
+        let available = size.scanned_bytes * FILTERS_PERCENT / 100;
         if available >= STRIPES {
             let [words, identifiers] = self.ngrams.get_or_insert_default();
             words.clear();
             identifiers.clear();
             logs.lines.iter().for_each(|line| ngrams::add_identifiers(line, identifiers));
-            self.text.add_page(&Vec::from_iter(logs.lines.iter().map(|line| &**line)), page_bytes, words);
+            self.text.add_page(
+                &Vec::from_iter(logs.lines.iter().map(|line| &**line)),
+                size.stored_bytes,
+                words,
+            );
         } else {
             self.text.copy_page(logs.bodies.len(), None);
         }
@@ -127,7 +140,7 @@ impl IndexBuilder {
         if version >= SegmentVersion::V2 {
             summary.has_literal_identifiers = summary.filters[FilterKind::Identifiers as usize].width > 0
                 && logs.lines.iter().all(|line| ngrams::has_literal_identifiers(line));
-            self.add_fields(&mut summary, page_bytes, &[logs.event_names], &[logs.attributes]);
+            self.add_fields(&mut summary, size.scanned_bytes, &[logs.event_names], &[logs.attributes]);
         }
         summary
     }

@@ -17,7 +17,7 @@ mod trace_filter;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::model::Stream;
-pub use builder::IndexBuilder;
+pub use builder::{IndexBuilder, PageSize};
 pub(crate) use builder::{LogColumns, SpanColumns};
 pub(crate) use summary::ZoneMap;
 pub use summary::{KeySummary, PageSummary, decode_summaries, encode_summaries};

@@ -48,6 +48,17 @@ impl ColumnRole {
     }
 }
 
+/// Returns whether column `id` of a page of log records or spans has bodies, attributes, events, links or status messages.
+pub fn is_content_column(signal: Signal, id: u32) -> bool {
+    match ColumnRole::of(signal, &PageSummary::default(), id) {
+        ColumnRole::Field(id) => {
+            signal == Signal::Traces
+                && [spans::EVENTS, spans::LINKS, spans::STATUS_MESSAGE].map(Column::id).contains(&id)
+        }
+        _ => true,
+    }
+}
+
 impl OpenPage<'_> {
     /// Announces the columns that materializing rows will read from `table`, which lacks the excluded fields.
     pub(super) fn announce(&self, table: &Table<'_>, projection: &Projection<'_>) {

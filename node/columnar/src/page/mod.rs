@@ -46,7 +46,7 @@ pub use bodies::BodyMatches;
 pub use body_fields::{BodyFields, LineFormat, Skeleton};
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub use column_names::column_name;
-pub use column_roles::ColumnRole;
+pub use column_roles::{ColumnRole, is_content_column};
 pub use histograms::{HistogramRef, HistogramRun};
 pub use map_bodies::MapBodies;
 pub use metrics::{PointFilter, SlotRanges, encode_points};

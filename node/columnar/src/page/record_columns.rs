@@ -187,11 +187,16 @@ impl RecordColumns<'_> {
 
 #[inline]
 fn long_text_bytes(value: Scalar<'_>, bytes_min: usize) -> usize {
-    let of_nested = |value: &AnyValue| long_text_bytes(value.into(), bytes_min);
     match value {
         Scalar::Text(text) if text.len() >= bytes_min => text.len(),
-        Scalar::Other(AnyValue::Array(values)) => values.iter().map(of_nested).sum(),
-        Scalar::Other(AnyValue::KeyValues(pairs)) => pairs.iter().map(|(_, value)| of_nested(value)).sum(),
+        // An array is stored as one value, such as the messages of a conversation.
+        Scalar::Other(AnyValue::Array(values)) => {
+            let bytes = values.iter().map(|value| long_text_bytes(value.into(), 0)).sum();
+            if bytes >= bytes_min { bytes } else { 0 }
+        }
+        Scalar::Other(AnyValue::KeyValues(pairs)) => {
+            pairs.iter().map(|(_, value)| long_text_bytes(value.into(), bytes_min)).sum()
+        }
         _ => 0,
     }
 }

@@ -346,12 +346,14 @@ impl Engine {
 fn candidate(segment: &Arc<OpenSegment>) -> Candidate {
     let SegmentMeta { id, level, info, summary, .. } = &segment.meta;
     // Use the uncompressed size. Otherwise segments too large to merge would become eligible once compressed.
-    Candidate { id: *id, level: *level, bytes: info.bytes.max(summary.uncompressed_bytes) }
+    let bytes = info.bytes.saturating_add(summary.linked_bytes).max(summary.uncompressed_bytes);
+    Candidate { id: *id, level: *level, bytes }
 }
 
 fn is_complete(segment: &Arc<OpenSegment>, classes: SizeClasses) -> bool {
     let SegmentMeta { info, summary, .. } = &segment.meta;
     classes.is_complete(candidate(segment).bytes, info.shards.len(), summary.uncompressed_bytes > 0)
+        || summary.linked_bytes >= classes.complete_linked_bytes
 }
 
 /// Returns true if a segment has rows in any shard that has not been dropped.

@@ -25,12 +25,19 @@ pub(crate) struct SizeClasses {
     /// A segment of at least this many bytes is *complete*: a merge that creates one compresses it, and it is not
     /// merged again unless it may have duplicates.
     pub complete_bytes: u64,
+    /// So is a segment whose linked columns expand to this many bytes. A merge would hardly shrink them, and could exceed the
+    /// text that one segment can link (ADR 81).
+    pub complete_linked_bytes: u64,
 }
 
 impl SizeClasses {
-    /// Derives the classes from the maximum size of a compaction's inputs. They are 2 and 128 MiB by default.
+    /// Derives the classes from the maximum size of a compaction's inputs. They are 2, 128 and 32 MiB by default.
     pub(crate) fn new(bytes_max: u64) -> Self {
-        SizeClasses { medium_bytes: bytes_max / 256, complete_bytes: bytes_max / 4 }
+        SizeClasses {
+            medium_bytes: bytes_max / 256,
+            complete_bytes: bytes_max / 4,
+            complete_linked_bytes: bytes_max / 16,
+        }
     }
 
     /// Returns whether a segment is complete. A compressed one also is if its shards have half the medium size on

@@ -13,14 +13,22 @@ pub(super) struct PageColumn {
     pub checksum: u64,
     /// Size of the column after decompression; 0 if it is not compressed.
     pub uncompressed_bytes: u64,
+    /// Size of a [linked column](super::linked_columns) after its copies are applied; 0 for other columns.
+    pub expanded_bytes: u64,
 }
 
 impl PageColumn {
+    /// Returns the largest size that the column has while it is read.
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        self.bytes.max(self.uncompressed_bytes).max(self.expanded_bytes)
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.id.into());
         put_varint(out, self.bytes);
         out.extend(self.checksum.to_le_bytes());
         put_varint(out, self.uncompressed_bytes);
+        put_varint(out, self.expanded_bytes);
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
@@ -29,6 +37,7 @@ impl PageColumn {
             bytes: reader.varint()?,
             checksum: reader.u64()?,
             uncompressed_bytes: reader.varint()?,
+            expanded_bytes: reader.varint()?,
         })
     }
 }
@@ -39,14 +48,22 @@ pub(super) struct ColumnList {
     encoded: Box<[u8]>,
     len: usize,
     stored_bytes: u64,
+    expansion_bytes: u64,
+    linked_bytes: u64,
 }
 
 impl ColumnList {
     pub(super) fn new(columns: &[PageColumn]) -> Self {
         let mut encoded = Vec::with_capacity(size_of_val(columns));
         columns.iter().for_each(|column| column.encode(&mut encoded));
-        let stored_bytes = columns.iter().map(|column| column.bytes).fold(0, u64::saturating_add);
-        ColumnList { encoded: encoded.into(), len: columns.len(), stored_bytes }
+        let total = |bytes: fn(&PageColumn) -> u64| columns.iter().map(bytes).fold(0, u64::saturating_add);
+        ColumnList {
+            encoded: encoded.into(),
+            len: columns.len(),
+            stored_bytes: total(|column| column.bytes),
+            expansion_bytes: total(|column| column.encoded_bytes() - column.bytes),
+            linked_bytes: total(|column| column.expanded_bytes),
+        }
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = PageColumn> + Clone {
@@ -63,6 +80,16 @@ impl ColumnList {
         self.stored_bytes
     }
 
+    /// Returns the number of bytes that decompressing and expanding all columns adds.
+    pub(super) fn expansion_bytes(&self) -> u64 {
+        self.expansion_bytes
+    }
+
+    /// Returns the total size of the linked columns when they are expanded.
+    pub(super) fn linked_bytes(&self) -> u64 {
+        self.linked_bytes
+    }
+
     pub(super) fn heap_bytes(&self) -> usize {
         self.encoded.len()
     }
@@ -76,8 +103,9 @@ mod tests {
 
     fn column() -> impl Strategy<Value = PageColumn> {
         let size = || (any::<u64>(), 0..64).prop_map(|(bits, shift)| bits >> shift);
-        (any::<u32>(), size(), any::<u64>(), size()).prop_map(|(id, bytes, checksum, uncompressed_bytes)| {
-            PageColumn { id, bytes, checksum, uncompressed_bytes }
+        (any::<u32>(), any::<u64>(), [size(), size(), size()]).prop_map(|(id, checksum, sizes)| {
+            let [bytes, uncompressed_bytes, expanded_bytes] = sizes;
+            PageColumn { id, bytes, checksum, uncompressed_bytes, expanded_bytes }
         })
     }
 

@@ -3,21 +3,25 @@
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
-use oteld_columnar::column::{Column, ColumnSource, FormatError, compression, table};
+use oteld_columnar::column::{Column, ColumnSource, FormatError, compression};
 use oteld_columnar::page::ColumnRole;
 use oteld_env::DiskFile;
 
 use super::directory::Section;
+use super::file::read_section;
 use super::open::OpenSegment;
-use super::{PageColumn, PageInfo, SegmentError};
+use super::{PageColumn, PageInfo, Segment, SegmentError};
 
 /// The columns of one segment page. Each is read and its checksum verified on first access.
 #[derive(Debug)]
 pub(super) struct FileColumns<'a> {
     segment: &'a OpenSegment,
+    reader: &'a Segment,
     file: Arc<dyn DiskFile>,
+    index: usize,
     page: &'a PageInfo,
     /// The ids and states of the columns. Some queries need no column at all.
     columns: OnceCell<(Vec<u32>, Vec<FileColumn>)>,
@@ -35,44 +39,58 @@ struct FileColumn {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoredColumn {
     offset: u64,
-    section: Section,
-    /// 0 if the column is not compressed.
-    uncompressed_bytes: u64,
+    info: PageColumn,
 }
 
 impl StoredColumn {
-    fn new(offset: u64, column: PageColumn) -> Self {
-        let section = Section { len: column.bytes, checksum: column.checksum };
-        StoredColumn { offset, section, uncompressed_bytes: column.uncompressed_bytes }
-    }
-
     /// Returns the byte range of the column in its file.
     pub(crate) fn range(&self) -> Range<u64> {
-        self.offset..self.offset + self.section.len
+        self.offset..self.offset + self.info.bytes
     }
 
     /// Returns the size of the column after decompression.
     pub(crate) fn encoded_bytes(&self) -> u64 {
-        self.uncompressed_bytes.max(self.section.len)
+        self.info.encoded_bytes()
     }
 
-    /// Reads, verifies and decompresses the column. `file` must come from [`OpenSegment::file`].
-    pub(crate) fn read(&self, segment: &OpenSegment, file: &dyn DiskFile) -> Result<Vec<u8>, FormatError> {
-        let bytes = segment.read_section(file, self.offset, self.section, "column").map_err(|error| {
-            // For a tiered segment the error names the local index file, which is not at fault.
-            FormatError::ReadFailed(match (&error, error.object_fault()) {
-                _ if !segment.is_tiered() => error.to_string(),
-                (_, Some(fault)) => format!("the object is {fault}"),
-                (SegmentError::Io { source, .. }, None) => source.to_string(),
-                (SegmentError::Incompatible { source, .. }, None) => source.to_string(),
-                (SegmentError::Corrupt { source, .. }, None) => source.to_string(),
-            })
-        })?;
-        match self.uncompressed_bytes {
-            0 => Ok(bytes),
-            len => compression::decompress_column(&bytes, len),
-        }
+    pub(super) fn is_linked(&self) -> bool {
+        self.info.expanded_bytes > 0
     }
+
+    /// Reads, verifies and decompresses a column that is never linked, such as one of ids. `file` must come from
+    /// [`OpenSegment::file`].
+    pub(crate) fn read(&self, segment: &OpenSegment, file: &dyn DiskFile) -> Result<Vec<u8>, FormatError> {
+        query_result(segment, self.read_stored(segment.path(), file))
+    }
+
+    /// Reads, verifies and decompresses the column, but does not expand a linked one.
+    pub(super) fn read_stored(&self, path: &Path, file: &dyn DiskFile) -> Result<Vec<u8>, SegmentError> {
+        let section = Section { len: self.info.bytes, checksum: self.info.checksum };
+        let stored = read_section(file, path, self.offset, section, "column")?;
+        decompress(self.info, stored.into()).map(Cow::into_owned).map_err(SegmentError::corrupt(path))
+    }
+}
+
+/// Decompresses the stored bytes of a column, if they are compressed.
+pub(super) fn decompress(info: PageColumn, stored: Cow<'_, [u8]>) -> Result<Cow<'_, [u8]>, FormatError> {
+    match info.uncompressed_bytes {
+        0 => Ok(stored),
+        len => compression::decompress_column(&stored, len).map(Cow::Owned),
+    }
+}
+
+/// Records any data loss that a read reveals, and converts its error for a query.
+fn query_result<T>(segment: &OpenSegment, read: Result<T, SegmentError>) -> Result<T, FormatError> {
+    segment.check_loss(read).map_err(|error| {
+        // For a tiered segment the error names the local index file, which is not at fault.
+        FormatError::ReadFailed(match (&error, error.object_fault()) {
+            _ if !segment.is_tiered() => error.to_string(),
+            (_, Some(fault)) => format!("the object is {fault}"),
+            (SegmentError::Io { source, .. }, None) => source.to_string(),
+            (SegmentError::Incompatible { source, .. }, None) => source.to_string(),
+            (SegmentError::Corrupt { source, .. }, None) => source.to_string(),
+        })
+    })
 }
 
 impl PageInfo {
@@ -84,7 +102,7 @@ impl PageInfo {
     /// Locates a column; `None` if the page lacks it.
     pub(crate) fn column(&self, column: Column) -> Option<StoredColumn> {
         let (range, found) = self.column_ranges().find(|(_, other)| other.id == column.id())?;
-        Some(StoredColumn::new(range.start, found))
+        Some(StoredColumn { offset: range.start, info: found })
     }
 
     /// Yields the columns with their byte ranges in the file.
@@ -98,15 +116,21 @@ impl PageInfo {
 }
 
 impl<'a> FileColumns<'a> {
-    pub(super) fn new(segment: &'a OpenSegment, file: Arc<dyn DiskFile>, page: &'a PageInfo) -> Self {
-        FileColumns { segment, file, page, columns: OnceCell::new() }
+    /// Opens the page at `index`. `reader` must be the loaded metadata of `segment`.
+    pub(super) fn new(
+        segment: &'a OpenSegment,
+        reader: &'a Segment,
+        file: Arc<dyn DiskFile>,
+        index: usize,
+    ) -> Self {
+        FileColumns { segment, reader, file, index, page: &reader.pages()[index], columns: OnceCell::new() }
     }
 
     fn columns(&self) -> &(Vec<u32>, Vec<FileColumn>) {
         self.columns.get_or_init(|| {
-            let column = |(range, column): (Range<u64>, PageColumn)| {
+            let column = |(range, info): (Range<u64>, PageColumn)| {
                 let (bytes, is_used) = Default::default();
-                (column.id, FileColumn { stored: StoredColumn::new(range.start, column), bytes, is_used })
+                (info.id, FileColumn { stored: StoredColumn { offset: range.start, info }, bytes, is_used })
             };
             self.page.column_ranges().map(column).unzip()
         })
@@ -153,26 +177,21 @@ impl ColumnSource for FileColumns<'_> {
             }
             column.is_used.set(true);
         }
-        let bytes = column.stored.read(self.segment, &*self.file)?;
+        let file = &*self.file;
+        let stored = column.stored.read_stored(self.segment.path(), file);
+        let read =
+            stored.and_then(|stored| self.reader.expand(file, self.index, column.stored.info, stored.into()));
+        let bytes = query_result(self.segment, read)?.into_owned();
         Ok(column.bytes.get_or_init(|| bytes))
     }
 }
 
-/// Decompresses all columns of a fully read page and returns the reassembled page.
-pub(super) fn decompress_page(page: Vec<u8>, info: &PageInfo) -> Result<Vec<u8>, FormatError> {
-    if info.columns.iter().all(|column| column.uncompressed_bytes == 0) {
-        return Ok(page);
-    }
-    let column = |((id, place), info): ((u32, Range<usize>), PageColumn)| {
-        let stored = page.get(place).ok_or(FormatError::Truncated { what: "page" })?;
-        let bytes: Cow<'_, [u8]> = match info.uncompressed_bytes {
-            0 => stored.into(),
-            len => compression::decompress_column(stored, len)?.into(),
-        };
-        Ok((id, bytes))
-    };
-    let columns = table::column_ranges(&page)?.into_iter().zip(info.columns.iter()).map(column);
-    let mut out = Vec::new();
-    table::write_encoded(&mut out, &columns.collect::<Result<Vec<_>, _>>()?);
-    Ok(out)
+/// The id and the stored bytes of each column of a page.
+pub(super) type StoredColumns<'a> = Vec<(u32, Cow<'a, [u8]>)>;
+
+/// Splits the stored bytes of a page into its columns.
+pub(super) fn stored_columns<'a>(page: &PageInfo, stored: &'a [u8]) -> StoredColumns<'a> {
+    let slice =
+        |range: Range<u64>| &stored[(range.start - page.offset) as usize..(range.end - page.offset) as usize];
+    page.column_ranges().map(|(range, column)| (column.id, slice(range).into())).collect()
 }

@@ -54,9 +54,11 @@ mod page {
     pub(super) const COLUMN_ID: Column = Column::first(10);
     pub(super) const COLUMN_BYTES: Column = Column::first(11);
     pub(super) const COLUMN_CHECKSUM: Column = Column::first(12);
-    // Columns 13, 14 and 16 to 28 hold the page summaries; see `index`.
+    // Columns 13, 14 and 16 to 34 hold the page summaries; see `index`.
     /// Uncompressed length of each page column; 0 if the column is not compressed.
     pub(super) const COLUMN_UNCOMPRESSED: Column = Column::first(15);
+    /// Expanded length of each page column; 0 if the column is not linked. Omitted if none is.
+    pub(super) const COLUMN_EXPANDED: Column = Column::first(35);
 }
 
 /// Length and checksum of a contiguous section of a segment file.
@@ -276,6 +278,10 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
     if signal != Signal::Metrics {
         encode_summaries(table, &pages.iter().map(|page| &page.summary).collect::<Vec<_>>());
     }
+    if pages.iter().any(PageInfo::has_linked_columns) {
+        let lengths = pages.iter().flat_map(|page| page.columns.iter()).map(|column| column.expanded_bytes);
+        table.column(page::COLUMN_EXPANDED, |out, effort| integers::encode_u64(out, effort, lengths));
+    }
 }
 
 fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>, FormatError> {
@@ -336,11 +342,13 @@ fn decode_columns(table: &mut Table<'_>, pages: usize) -> Result<Vec<ColumnList>
     let mut lengths = table.read(page::COLUMN_BYTES, &of_pages, integers::decode_u64)?.into_iter();
     let mut checksums = table.read(page::COLUMN_CHECKSUM, &of_pages, integers::decode_u64)?.into_iter();
     let mut unpacked = table.read(page::COLUMN_UNCOMPRESSED, &of_pages, integers::decode_u64)?.into_iter();
+    let mut expanded = table.read(page::COLUMN_EXPANDED, &of_pages, integers::decode_u64)?.into_iter();
     let mut column = || {
         let id = ids.next()?;
         let bytes = lengths.next()?;
         let checksum = checksums.next()?;
-        Some(PageColumn { id, bytes, checksum, uncompressed_bytes: unpacked.next()? })
+        let uncompressed_bytes = unpacked.next()?;
+        Some(PageColumn { id, bytes, checksum, uncompressed_bytes, expanded_bytes: expanded.next()? })
     };
     counts
         .into_iter()
@@ -399,7 +407,9 @@ mod tests {
             flips in proptest::collection::vec(any::<(usize, u8)>(), 0..4),
         ) {
             let _ = Directory::decode(&bytes);
-            let column = PageColumn { id: 1, bytes: 90, checksum: 7, uncompressed_bytes: u64::from(is_compressed) * 200 };
+            let uncompressed_bytes = u64::from(is_compressed) * 200;
+            let expanded_bytes = u64::from(is_traces) * 900;
+            let column = PageColumn { id: 1, bytes: 90, checksum: 7, uncompressed_bytes, expanded_bytes };
             let key = |key: &str| {
                 KeySummary { key: key.into(), is_event: false, types: u8::MAX, numbers: Default::default() }.into()
             };

@@ -16,6 +16,7 @@ mod file;
 pub(crate) mod group_bytes;
 mod ids;
 mod key;
+mod linked_columns;
 pub(crate) mod open;
 pub(crate) mod location;
 mod output;
@@ -228,9 +229,16 @@ pub(crate) struct SegmentSummary {
     pub tenants: Option<Vec<TenantShare>>,
     /// File size with all pages decompressed; 0 if not compressed.
     pub uncompressed_bytes: u64,
+    /// The size of the linked columns when they are expanded.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub linked_bytes: u64,
     /// The file offset and the dimensions of the trace filter; `None` if the segment has no spans.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace_filter: Option<(u64, TraceFilter)>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Row count and stored size of one tenant's data in a segment.
@@ -253,6 +261,7 @@ impl SegmentSummary {
             shard_bytes: file.shard_bytes(),
             tenants: Some(file.tenant_shares()).filter(|tenants| tenants.len() <= SUMMARY_TENANTS_MAX),
             uncompressed_bytes: file.uncompressed_bytes(),
+            linked_bytes: linked_bytes(file.pages()),
             trace_filter: file.trace_filter(),
         }
     }
@@ -296,14 +305,24 @@ pub struct PageInfo {
 impl PageInfo {
     /// Returns the first version of segments that can have this page.
     pub fn version(&self) -> SegmentVersion {
-        self.columns.iter().map(|column| version_of_column(column.id)).fold(self.summary.version(), Ord::max)
+        let of_storage = if self.has_linked_columns() { SegmentVersion::V2 } else { SegmentVersion::V1 };
+        let of_columns = self.columns.iter().map(|column| version_of_column(column.id));
+        of_columns.fold(self.summary.version().max(of_storage), Ord::max)
+    }
+
+    fn has_linked_columns(&self) -> bool {
+        self.columns.linked_bytes() > 0
     }
 
     /// Returns the size of the page in bytes with all columns decompressed.
     pub(crate) fn uncompressed_bytes(&self) -> u64 {
-        let more = self.columns.iter().map(|column| column.uncompressed_bytes.saturating_sub(column.bytes));
-        more.fold(self.bytes, u64::saturating_add)
+        self.bytes.saturating_add(self.columns.expansion_bytes())
     }
+}
+
+/// Returns the size of the linked columns of `pages` when they are expanded.
+fn linked_bytes(pages: &[PageInfo]) -> u64 {
+    pages.iter().map(|page| page.columns.linked_bytes()).fold(0, u64::saturating_add)
 }
 
 /// An error in reading or writing a segment.

@@ -23,6 +23,7 @@ use crate::segment::directory::Section;
 use crate::segment::faults::{ObjectFault, ObjectFaults};
 use crate::segment::file::read_section;
 use crate::segment::group_bytes::GroupBytes;
+use crate::segment::linked_columns::LiteralCache;
 use crate::segment::location::{Lineage, SegmentLocation};
 use crate::segment::request_filter::RequestFilter;
 use crate::segment::staging::StagingArea;
@@ -42,6 +43,7 @@ pub(crate) fn record_loss(loss: &Loss, what: impl FnOnce() -> String) -> bool {
 pub(crate) struct SegmentContext {
     pub disk: Arc<dyn Disk>,
     pub cache: Arc<SegmentCache>,
+    literals: Arc<LiteralCache>,
     pub trash: Trash,
     pub loss: Loss,
     /// The object store for tiered segments; `None` if not configured.
@@ -53,7 +55,8 @@ pub(crate) struct SegmentContext {
 }
 
 impl SegmentContext {
-    /// Creates the shared segment state, with a metadata cache of `cache_bytes_max` bytes.
+    /// Creates the shared segment state, with a metadata cache of `cache_bytes_max` bytes, and a quarter of that for
+    /// the literals of linked columns.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         cache_bytes_max: usize,
@@ -61,7 +64,8 @@ impl SegmentContext {
     ) -> Self {
         let (trash, loss, object_trash, staging, faults) = Default::default();
         let cache = Arc::new(SegmentCache::new(cache_bytes_max));
-        SegmentContext { disk, cache, trash, loss, objects, object_trash, staging, faults }
+        let literals = Arc::new(LiteralCache::new(cache_bytes_max / 4));
+        SegmentContext { disk, cache, literals, trash, loss, objects, object_trash, staging, faults }
     }
 
     /// Returns the storage location of the segment whose local file is `path`.
@@ -146,8 +150,7 @@ impl LoadedSegment<'_> {
         file: &Arc<dyn DiskFile>,
         index: usize,
     ) -> Result<OpenPage<'_>, SegmentError> {
-        let page = &self.segment.pages()[index];
-        let columns = FileColumns::new(self.open, file.clone(), page);
+        let columns = FileColumns::new(self.open, &self.segment, file.clone(), index);
         self.segment.page_of(PageColumns::Lazy(Box::new(columns)), index)
     }
 }
@@ -195,7 +198,8 @@ impl OpenSegment {
             meta.summary = SegmentSummary::of(&SegmentFile::open_at(&home.location(&meta, path))?);
             return Ok(OpenSegment::new(meta, path.to_owned(), home));
         }
-        let segment = Arc::new(Segment::open(home.disk.clone(), path)?);
+        let file = Arc::new(SegmentFile::open(home.disk.clone(), path)?);
+        let segment = Arc::new(Segment::of(file, home.literals.clone())?);
         meta.summary = SegmentSummary::of(&segment);
         let adopted = OpenSegment::new(meta, path.to_owned(), home);
         // The next append will need the request filter.
@@ -226,7 +230,8 @@ impl OpenSegment {
         if let Some(known) = known().or_else(|| in_use.upgrade()) {
             return Ok(self.loaded(known));
         }
-        let segment = Arc::new(self.check_loss(Segment::of(self.directory()?))?);
+        let segment = Segment::of(self.directory()?, self.context.literals.clone());
+        let segment = Arc::new(self.check_loss(segment)?);
         *in_use = Arc::downgrade(&segment);
         self.context.cache.insert_segment(self.cache_key, &segment);
         Ok(self.loaded(segment))

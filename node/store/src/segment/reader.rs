@@ -1,11 +1,14 @@
 //! Reads segments page by page.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::mem;
 use std::ops::{Deref, Range};
 use std::path::Path;
 use std::sync::Arc;
 
-use oteld_columnar::column::{FormatError, Selection, integers};
+use oteld_columnar::column::linked::ColumnAddress;
+use oteld_columnar::column::{FormatError, Selection, integers, table};
 use oteld_columnar::model::{Rows, Shard, Signal, Stream, Tenant};
 use oteld_columnar::page::{OpenPage, PageColumns, Projection, RecordRef, StreamIndex, StreamList};
 use oteld_env::{Disk, DiskFile};
@@ -14,8 +17,9 @@ use super::definitions::SegmentDictionary;
 use super::deleted::DeletionVector;
 use super::directory::Section;
 use super::file::{SegmentFile, read_section};
+use super::linked_columns::{HISTORY_BYTES_MAX, LinkedColumns, LiteralCache};
 use super::series_index::SeriesReader;
-use super::{PageInfo, RowKey, SegmentError, columns};
+use super::{PageColumn, PageInfo, RowKey, SegmentError, columns};
 
 /// Returns the indices of the `pages` of a group that hold the `rows` of a series.
 #[inline]
@@ -33,6 +37,7 @@ pub struct Segment {
     /// True if the rows of each series or stream are contiguous and in dictionary order.
     has_runs: bool,
     stream_index: StreamIndex,
+    linked_columns: LinkedColumns,
 }
 
 impl Deref for Segment {
@@ -46,15 +51,17 @@ impl Deref for Segment {
 impl Segment {
     /// Opens a segment file and reads its page directory and its series or stream definitions.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, SegmentError> {
-        Segment::of(Arc::new(SegmentFile::open(disk, path)?))
+        let literals = LiteralCache::new(2 * HISTORY_BYTES_MAX);
+        Segment::of(Arc::new(SegmentFile::open(disk, path)?), literals.into())
     }
 
     /// Loads the series or stream dictionary of `file`.
-    pub(crate) fn of(file: Arc<SegmentFile>) -> Result<Self, SegmentError> {
+    pub(super) fn of(file: Arc<SegmentFile>, literals: Arc<LiteralCache>) -> Result<Self, SegmentError> {
         let dictionary = file.read_dictionary()?;
         let has_runs = file.info().signal != Signal::Traces && dictionary.has_contiguous_rows(file.groups());
         let stream_index = StreamIndex::new(dictionary.streams());
-        Ok(Segment { file, dictionary, has_runs, stream_index })
+        let linked_columns = LinkedColumns::new(file.clone(), literals);
+        Ok(Segment { file, dictionary, has_runs, stream_index, linked_columns })
     }
 
     /// Returns the underlying [`SegmentFile`].
@@ -223,10 +230,45 @@ impl Segment {
     /// # Panics
     /// If `index` is out of range.
     pub(super) fn read_page(&self, file: &dyn DiskFile, index: usize) -> Result<OpenPage<'_>, SegmentError> {
-        let bytes = self.read_stored_page(file, index)?;
+        let stored = self.read_stored_page(file, index)?;
         let page = &self.pages()[index];
-        let bytes = columns::decompress_page(bytes, page).map_err(SegmentError::corrupt(self.path()))?;
+        if page.columns.iter().all(|column| column.uncompressed_bytes == 0) && !page.has_linked_columns() {
+            return self.page_of(PageColumns::Loaded(stored.into()), index);
+        }
+        let mut columns = columns::stored_columns(page, &stored);
+        for ((_, bytes), info) in columns.iter_mut().zip(page.columns.iter()) {
+            *bytes = self.decode_column(file, index, info, mem::take(bytes))?;
+        }
+        let mut bytes = Vec::new();
+        table::write_encoded(&mut bytes, &columns);
         self.page_of(PageColumns::Loaded(bytes.into()), index)
+    }
+
+    /// Decompresses and expands the stored bytes of a column of the page at `index`.
+    pub(super) fn decode_column<'a>(
+        &self,
+        file: &dyn DiskFile,
+        index: usize,
+        info: PageColumn,
+        stored: Cow<'a, [u8]>,
+    ) -> Result<Cow<'a, [u8]>, SegmentError> {
+        let decompressed = columns::decompress(info, stored).map_err(SegmentError::corrupt(self.path()))?;
+        self.expand(file, index, info, decompressed)
+    }
+
+    /// Expands a decompressed column of the page at `index`, if it is linked.
+    pub(super) fn expand<'a>(
+        &self,
+        file: &dyn DiskFile,
+        index: usize,
+        info: PageColumn,
+        decompressed: Cow<'a, [u8]>,
+    ) -> Result<Cow<'a, [u8]>, SegmentError> {
+        if info.expanded_bytes == 0 {
+            return Ok(decompressed);
+        }
+        let address = ColumnAddress { page: index as u32, column: info.id };
+        self.linked_columns.expand(file, address, &decompressed, info.expanded_bytes).map(Cow::Owned)
     }
 
     /// Reads and verifies the bytes of a page, without decompressing them.

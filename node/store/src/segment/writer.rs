@@ -1,9 +1,9 @@
 //! Writes segments from sorted rows.
 
+mod column_writer;
 pub(super) mod copy;
 mod trace_block;
 
-use std::borrow::Cow;
 use std::mem;
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;
@@ -19,14 +19,15 @@ use oteld_columnar::page::{self, PageRecords, PointColumns, RecordRef};
 use oteld_columnar::series::{Dictionary, Remapping, SeriesView};
 use oteld_env::{Disk, bound};
 
+use self::column_writer::{ColumnWriter, StoredPage};
 use self::trace_block::TraceBlock;
 use super::directory::{Directory, Footer, Section, header};
 use super::output::Output;
 use super::series_writer::SeriesWriter;
 use super::skip_index::IndexSections;
 use super::{
-    AppliedId, ColumnList, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageColumn, PageInfo, RowKey, SegmentError,
-    SegmentInfo, SeriesChunk, definitions, ids,
+    AppliedId, ColumnList, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageInfo, RowKey, SegmentError, SegmentInfo,
+    SeriesChunk, definitions, ids, linked_bytes,
 };
 
 /// A segment with fewer bytes of pages than this gets no filters and no text index: it is cheap to scan, and their checksums would be
@@ -35,8 +36,8 @@ const FILTERED_BYTES_MIN: u64 = 256 << 10;
 /// The same for dictionaries, which have only one checksum.
 const LISTED_BYTES_MIN: u64 = 32 << 10;
 
-/// A page gets zstd, whatever its segment has, if its long strings exceed several of lz4's windows of 64 KiB. Prompts,
-/// stack traces and documents repeat each other at greater distances than that.
+/// A page gets zstd and linked columns, whatever its segment has, if its long strings are a quarter of it, or exceed several of
+/// lz4's windows of 64 KiB. Prompts, stack traces and documents repeat each other at greater distances than that.
 const LONG_TEXT_BYTES_MIN: usize = 2 << 10;
 const LONG_TEXTS_BYTES_MAX: usize = 256 << 10;
 
@@ -72,8 +73,7 @@ pub struct SegmentWriter {
     classifier: Option<RecordClassifier>,
     /// The newest version whose encodings new pages may use.
     version: SegmentVersion,
-    /// The zstd compressor; `None` unless compression is enabled.
-    compressor: Option<ColumnCompressor>,
+    columns: ColumnWriter,
 }
 
 /// Buffered rows and statistics of the page being built.
@@ -139,7 +139,7 @@ impl SegmentWriter {
             index: IndexBuilder::default(),
             classifier: None,
             version: SegmentVersion::NEWEST,
-            compressor: None,
+            columns: ColumnWriter::default(),
         })
     }
 
@@ -157,7 +157,7 @@ impl SegmentWriter {
 
     /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments.
     pub(crate) fn enable_compression(&mut self) {
-        self.compressor = Some(match self.signal {
+        self.columns.compressor = Some(match self.signal {
             Signal::Metrics => ColumnCompressor::default(),
             Signal::Logs | Signal::Traces => ColumnCompressor::with_long_matches(),
         });
@@ -168,7 +168,7 @@ impl SegmentWriter {
     }
 
     fn effort(&self) -> Effort {
-        if self.compressor.is_some() { Effort::Compressed } else { Effort::Smallest }
+        if self.columns.compressor.is_some() { Effort::Compressed } else { Effort::Smallest }
     }
 
     /// Appends a log record or span.
@@ -188,7 +188,7 @@ impl SegmentWriter {
         assert_eq!(record.signal(), self.signal, "row does not match the segment's signal");
         let is_next_trace = self.signal == Signal::Traces && self.last.is_some_and(|last| last.id != key.id);
         self.advance(shard, tenant, key, key.time_unix_nano)?;
-        if self.signal == Signal::Traces && self.compressor.is_some() {
+        if self.signal == Signal::Traces && self.columns.compressor.is_some() {
             if self.block.ends_before(&key) {
                 self.finish_block()?;
             }
@@ -367,13 +367,13 @@ impl SegmentWriter {
         let first_row = group.rows;
         let rows = page.references.len() as u64;
         group.rows += rows;
-        let (bytes, columns, summary) = match self.signal {
+        let (StoredPage { bytes, columns }, summary) = match self.signal {
             Signal::Metrics => {
                 let mut bytes = Vec::new();
                 page::encode_points(&mut bytes, self.effort(), page.points.iter(), &page.references);
                 let columns = table::column_ranges(&bytes).expect("a page that was just written");
-                let (bytes, columns) = store_columns(self.compressor.as_mut(), &bytes, columns);
-                (bytes, columns, PageSummary::default())
+                let stored = columns.into_iter().map(|(id, range)| self.columns.store(id, &bytes[range]));
+                (stored.collect(), PageSummary::default())
             }
             Signal::Logs | Signal::Traces => self.encode_records(&page),
         };
@@ -394,8 +394,8 @@ impl SegmentWriter {
         self.output.write(&bytes)
     }
 
-    /// Returns the stored form of a page of log records or spans, its columns and its summary.
-    fn encode_records(&mut self, page: &OpenPage) -> (Vec<u8>, Vec<PageColumn>, PageSummary) {
+    /// Returns the stored form of a page of log records or spans, and its summary.
+    fn encode_records(&mut self, page: &OpenPage) -> (StoredPage, PageSummary) {
         let mut records = page.records.gather(self.signal);
         if self.version >= SegmentVersion::V2 {
             records.use_field_tables();
@@ -404,7 +404,8 @@ impl SegmentWriter {
         let streams = Vec::from_iter(page.references.iter().map(stream_of));
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
         let mut bytes = Vec::new();
-        let has_long_texts = records.long_text_bytes(LONG_TEXT_BYTES_MIN) > LONG_TEXTS_BYTES_MAX;
+        let long_text_bytes = records.long_text_bytes(bound("long texts", LONG_TEXT_BYTES_MIN));
+        let has_long_texts = long_text_bytes > bound("long texts", LONG_TEXTS_BYTES_MAX).min(page.weight / 4);
         let effort = if has_long_texts { Effort::Compressed } else { self.effort() };
         records.encode(&mut bytes, effort, &page.references);
         let mut columns = table::column_ranges(&bytes).expect("a page that was just written");
@@ -414,24 +415,33 @@ impl SegmentWriter {
         if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
             page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
         }
-        let mut of_long_texts = has_long_texts.then(ColumnCompressor::default);
-        let compressor = of_long_texts.as_mut().or(self.compressor.as_mut());
-        let (bytes, columns) = store_columns(compressor, &bytes, columns);
-        // A copy of the page has other references, and should still have the filters that a flush would build.
-        let own_columns = columns.iter().filter(|column| column.id != page::REFERENCE.id());
-        let own_bytes = own_columns.map(|column| column.bytes as usize).sum();
-        let summary = match logs {
-            Some(logs) => self.index.add_logs(&logs, own_bytes, self.version),
-            None => {
-                let group = self.groups.len() as u32 - 1;
-                self.index.add_spans(group, &records.of_spans(&streams), own_bytes, self.version)
+        let tenant = &self.groups.last().expect("the page has a group").tenant;
+        let store = |(id, range): (u32, Range<usize>)| {
+            let column = &bytes[range];
+            if !has_long_texts {
+                self.columns.store(id, column)
+            } else if self.version >= SegmentVersion::V2
+                && column_writer::is_linkable(self.signal, streams.len(), id, column)
+            {
+                self.columns.link(tenant, self.pages.len(), id, column)
+            } else {
+                self.columns.compress(id, column)
             }
         };
-        (bytes, columns, summary)
+        let stored: StoredPage = columns.into_iter().map(store).collect();
+        let size = stored.size();
+        let summary = match logs {
+            Some(logs) => self.index.add_logs(&logs, size, self.version),
+            None => {
+                let group = self.groups.len() as u32 - 1;
+                self.index.add_spans(group, &records.of_spans(&streams), size.scanned_bytes, self.version)
+            }
+        };
+        (stored, summary)
     }
 
     fn write_indexes(&mut self) -> Result<IndexSections, SegmentError> {
-        let data_bytes = self.output.position();
+        let data_bytes = self.output.position() + linked_bytes(&self.pages);
         let mut checksums = Vec::new();
         if data_bytes < FILTERED_BYTES_MIN {
             self.pages.iter_mut().for_each(|page| page.summary.filters = Default::default());
@@ -443,7 +453,7 @@ impl SegmentWriter {
         }
         let (dictionaries, postings) = match self.signal {
             Signal::Logs if data_bytes >= FILTERED_BYTES_MIN => {
-                mem::take(&mut self.index.text).finish(self.compressor.as_mut())
+                mem::take(&mut self.index.text).finish(self.columns.compressor.as_mut())
             }
             Signal::Traces if data_bytes >= LISTED_BYTES_MIN => {
                 (self.index.dictionaries(data_bytes as usize), Vec::new())
@@ -466,7 +476,8 @@ impl SegmentWriter {
         self.finish_group()?;
         let (indexes, mut definitions) = match self.series_index.take() {
             Some(series) => {
-                let effort = if self.compressor.is_some() { Effort::Compressed } else { Effort::Small };
+                let effort =
+                    if self.columns.compressor.is_some() { Effort::Compressed } else { Effort::Small };
                 let (index, definitions) = series.finish(effort);
                 self.output.write(&index)?;
                 (IndexSections::new(&self.pages, Vec::new(), Section::of(&index)), definitions)
@@ -475,7 +486,7 @@ impl SegmentWriter {
                 (self.write_indexes()?, definitions::encode(self.effort(), &self.entities, &self.streams))
             }
         };
-        let packed = self.compressor.as_mut().map(|compressor| compressor.compress(&definitions));
+        let packed = self.columns.compressor.as_mut().map(|compressor| compressor.compress(&definitions));
         let mut unpacked_bytes = packed.is_some().then_some(0);
         if let Some(packed) = packed.flatten() {
             unpacked_bytes = Some(definitions.len() as u64);
@@ -507,38 +518,6 @@ impl SegmentWriter {
         self.output.write(&footer.encode())?;
         Ok(info(&directory, self.output.finish()?, file_checksum))
     }
-}
-
-/// Builds the stored form of `page` from `columns`, compressing those that benefit from it. Returns it with its
-/// column metadata.
-fn store_columns(
-    mut compressor: Option<&mut ColumnCompressor>,
-    page: &[u8],
-    columns: Vec<(u32, Range<usize>)>,
-) -> (Vec<u8>, Vec<PageColumn>) {
-    let mut infos = Vec::with_capacity(columns.len());
-    let mut store = |(id, range): (u32, Range<usize>)| {
-        let (bytes, info) = store_column(compressor.as_deref_mut(), id, &page[range]);
-        infos.push(info);
-        (id, bytes)
-    };
-    let columns: Vec<_> = columns.into_iter().map(&mut store).collect();
-    let mut out = Vec::with_capacity(page.len() + 8 * columns.len());
-    table::write_encoded(&mut out, &columns);
-    (out, infos)
-}
-
-/// Returns the stored form of a column, and its directory entry.
-fn store_column<'a>(
-    compressor: Option<&mut ColumnCompressor>,
-    id: u32,
-    plain: &'a [u8],
-) -> (Cow<'a, [u8]>, PageColumn) {
-    let compressed = compressor.and_then(|compressor| compressor.compress(plain));
-    let uncompressed_bytes = if compressed.is_some() { plain.len() as u64 } else { 0 };
-    let bytes = compressed.map_or(Cow::Borrowed(plain), Cow::Owned);
-    let Section { len, checksum } = Section::of(&bytes);
-    (bytes, PageColumn { id, bytes: len, checksum, uncompressed_bytes })
 }
 
 /// Derives the [`SegmentInfo`] from a segment's directory, file size and checksum.

@@ -51,7 +51,13 @@ pub(crate) fn match_rows(
     })
 }
 
-fn add(tombstones: &mut Tombstones, tenant: &str, signal: Signal, divisor: u64, time_unix_nano: Range<u64>) {
+pub(crate) fn add(
+    tombstones: &mut Tombstones,
+    tenant: &str,
+    signal: Signal,
+    divisor: u64,
+    time_unix_nano: Range<u64>,
+) {
     let tenant = tenant.to_owned();
     let query = divisor.to_string();
     let deletion = Deletion { tenant, signal, query, time_unix_nano, ..Deletion::default() };
@@ -60,7 +66,7 @@ fn add(tombstones: &mut Tombstones, tenant: &str, signal: Signal, divisor: u64, 
 }
 
 /// Removes the deleted rows from the reference model.
-fn forget(world: &mut World, tombstones: &Tombstones) {
+pub(crate) fn forget(world: &mut World, tombstones: &Tombstones) {
     for (signal, tenant, _, rows) in &mut world.held {
         let is_live = |id: u128, time: u64| {
             let mut of_row =
@@ -86,7 +92,7 @@ async fn delete(world: &mut World, store: &Store, tombstones: &Tombstones) {
     forget(world, tombstones);
 }
 
-async fn erase(store: &Store) {
+pub(crate) async fn erase(store: &Store) {
     for _ in 0..8 {
         store.erase().await.unwrap();
         tier(store).await;

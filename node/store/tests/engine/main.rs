@@ -24,6 +24,7 @@ mod installs;
 mod large_values;
 mod leave;
 mod limits;
+mod linked_columns;
 mod other_builds;
 mod overlaps;
 mod page_copies;

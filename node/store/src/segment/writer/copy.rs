@@ -1,15 +1,15 @@
 //! Copies (shard, tenant) groups between segments without decoding their rows (ADR 44).
 //!
 //! Pages, zone maps and Bloom filters stay as they are. Only what depends on a group's position in its segment is
-//! rebuilt: the column of series or stream references, the dictionaries, the trace filter, the text index and the series
-//! index.
+//! rebuilt: the column of series or stream references, the linked columns, the dictionaries, the trace filter, the text
+//! index and the series index.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use oteld_columnar::column::{Column, FormatError, Reader, Selection, compression, gather, integers, table};
+use oteld_columnar::column::{Effort, FormatError, Reader, Selection, gather, integers};
 use oteld_columnar::index::dictionaries::StoredDictionaries;
 use oteld_columnar::index::text::PagePostings;
 use oteld_columnar::index::{PageFilters, trace_id_hash};
@@ -19,9 +19,13 @@ use oteld_columnar::series::Remapping;
 use oteld_env::{Disk, DiskFile};
 use thiserror::Error;
 
-use super::{FILTERED_BYTES_MIN, SegmentWriter, store_column};
+use super::column_writer::{StoredPage, WrittenColumn};
+use super::{FILTERED_BYTES_MIN, SegmentWriter};
+use crate::segment::columns::{decompress, stored_columns};
 use crate::segment::directory::Section;
-use crate::segment::{AppliedId, ColumnList, Group, PageInfo, Segment, SegmentError, SegmentInfo};
+use crate::segment::{
+    AppliedId, ColumnList, Group, PageColumn, PageInfo, Segment, SegmentError, SegmentInfo, linked_bytes,
+};
 
 /// An error in copying a group, by the file that caused it.
 #[derive(Debug, Error)]
@@ -89,7 +93,8 @@ impl Segment {
 
     /// Returns false if the segment lacks skip indexes that its rows would get in a larger one.
     pub(crate) fn is_fully_indexed(&self) -> bool {
-        self.info().signal == Signal::Metrics || self.directory.pages_end() >= FILTERED_BYTES_MIN
+        let data_bytes = self.directory.pages_end().saturating_add(linked_bytes(self.pages()));
+        self.info().signal == Signal::Metrics || data_bytes >= FILTERED_BYTES_MIN
     }
 }
 
@@ -131,8 +136,12 @@ impl SegmentWriter {
                     .traces
                     .extend(trace_ids(&page, &bytes).map_err(corrupt)?.iter().map(trace_id_hash));
             }
-            if first_entry != group.entries.start {
-                bytes = self.renumber(&mut page, &bytes, &group.entries, first_entry).map_err(corrupt)?;
+            if first_entry != group.entries.start || page.has_linked_columns() {
+                let moved = MovedPage { index, stored: &bytes, entries: &group.entries, first_entry };
+                let stored = self.relocate(source, &moved).map_err(CopyError::Read)?;
+                page.columns = ColumnList::new(&stored.columns);
+                Section { len: page.bytes, checksum: page.checksum } = Section::of(&stored.bytes);
+                bytes = stored.bytes;
             }
             self.index
                 .add_filters(source.filters.remove(&index).expect("the source was opened for the group"));
@@ -168,63 +177,59 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Returns a stored page in which the references to `entries` count from `first_entry`, and updates `page` to
-    /// describe it.
-    fn renumber(
+    /// Stores again the columns that depend on the position of a page: its references, and its linked columns, whose sources
+    /// may not be copied.
+    fn relocate(
         &mut self,
-        page: &mut PageInfo,
-        stored: &[u8],
-        entries: &Range<usize>,
-        first_entry: usize,
-    ) -> Result<Vec<u8>, FormatError> {
-        let invalid = || FormatError::Invalid { what: "references" };
-        let mut columns = stored_columns(page, stored);
-        let (place, old) = read_column(page, &columns, REFERENCE)?;
-        let rows = Selection::all(page.rows as usize);
-        let references = integers::decode_indices(&mut Reader::new(&old, "references"), &rows, entries.end)?;
-        if references.iter().any(|entry| *entry < entries.start) {
-            return Err(invalid());
-        }
-        let mut new = Vec::new();
-        let shifted = references.iter().map(|entry| (entry - entries.start + first_entry) as i64);
-        integers::encode(&mut new, self.effort(), shifted);
-        let mut infos = Vec::from_iter(page.columns.iter());
-        (columns[place].1, infos[place]) = store_column(self.compressor.as_mut(), REFERENCE.id(), &new);
-        page.columns = ColumnList::new(&infos);
-
-        let mut bytes = Vec::with_capacity(stored.len() + new.len());
-        table::write_encoded(&mut bytes, &columns);
-        Section { len: page.bytes, checksum: page.checksum } = Section::of(&bytes);
-        Ok(bytes)
+        source: &CopySource<'_>,
+        moved: &MovedPage<'_>,
+    ) -> Result<StoredPage, SegmentError> {
+        let segment = source.segment;
+        let page = &segment.pages()[moved.index];
+        let tenant = &segment.groups()[page.group].tenant;
+        let relocate = |((id, stored), info): ((u32, Cow<'_, [u8]>), PageColumn)| {
+            let decode = |stored| segment.decode_column(&*source.file, moved.index, info, stored);
+            if id == REFERENCE.id() {
+                let renumbered = moved.renumber(&decode(stored)?, page.rows as usize, self.effort());
+                let renumbered = renumbered.map_err(SegmentError::corrupt(segment.path()))?;
+                Ok(self.columns.store(id, &renumbered).into_owned())
+            } else if info.expanded_bytes > 0 {
+                Ok(self.columns.link(tenant, self.pages.len(), id, &decode(stored)?))
+            } else {
+                Ok(WrittenColumn { bytes: stored, info }.into_owned())
+            }
+        };
+        stored_columns(page, moved.stored).into_iter().zip(page.columns.iter()).map(relocate).collect()
     }
 }
 
-/// The id and the stored bytes of each column of a page.
-type StoredColumns<'a> = Vec<(u32, Cow<'a, [u8]>)>;
-
-fn stored_columns<'a>(page: &PageInfo, stored: &'a [u8]) -> StoredColumns<'a> {
-    let slice =
-        |range: Range<u64>| &stored[(range.start - page.offset) as usize..(range.end - page.offset) as usize];
-    page.column_ranges().map(|(range, column)| (column.id, slice(range).into())).collect()
+/// A page that is being copied, and the positions of its group's series or streams in both segments.
+struct MovedPage<'a> {
+    index: usize,
+    stored: &'a [u8],
+    entries: &'a Range<usize>,
+    first_entry: usize,
 }
 
-/// Returns the position and the decompressed bytes of a required column.
-fn read_column<'a>(
-    page: &PageInfo,
-    columns: &StoredColumns<'a>,
-    column: Column,
-) -> Result<(usize, Cow<'a, [u8]>), FormatError> {
-    let found = page.columns.iter().enumerate().find(|(_, info)| info.id == column.id());
-    let (place, info) = found.ok_or(FormatError::Invalid { what: "page columns" })?;
-    let bytes = match info.uncompressed_bytes {
-        0 => columns[place].1.clone(),
-        len => compression::decompress_column(&columns[place].1, len)?.into(),
-    };
-    Ok((place, bytes))
+impl MovedPage<'_> {
+    /// Converts the page's column of references, which has `rows` values.
+    fn renumber(&self, old: &[u8], rows: usize, effort: Effort) -> Result<Vec<u8>, FormatError> {
+        let mut reader = Reader::new(old, "references");
+        let references = integers::decode_indices(&mut reader, &Selection::all(rows), self.entries.end)?;
+        if references.iter().any(|entry| *entry < self.entries.start) {
+            return Err(reader.invalid());
+        }
+        let mut new = Vec::new();
+        let shifted = references.iter().map(|entry| (entry - self.entries.start + self.first_entry) as i64);
+        integers::encode(&mut new, effort, shifted);
+        Ok(new)
+    }
 }
 
 /// Returns every trace id of a stored page of spans at least once.
 fn trace_ids(page: &PageInfo, stored: &[u8]) -> Result<Vec<[u8; 16]>, FormatError> {
-    let (_, column) = read_column(page, &stored_columns(page, stored), SPAN_TRACE_ID)?;
-    gather::id_entries(&mut Reader::new(&column, "trace ids"), page.rows as usize)
+    let mut columns = stored_columns(page, stored).into_iter().zip(page.columns.iter());
+    let found = columns.find(|(_, info)| info.id == SPAN_TRACE_ID.id());
+    let ((_, stored), info) = found.ok_or(FormatError::Invalid { what: "page columns" })?;
+    gather::id_entries(&mut Reader::new(&decompress(info, stored)?, "trace ids"), page.rows as usize)
 }
