@@ -102,6 +102,8 @@ struct Node {
     column: u32,
     /// Most recently followed child node, cached to avoid a hash lookup; 0 if there is none yet.
     next: u32,
+    /// Whether [`Shapes::node_of`] has the children. Keys in random order create long chains of nodes with only one.
+    is_indexed: bool,
 }
 
 impl Default for Shapes<'_> {
@@ -258,10 +260,19 @@ impl<'a> Shapes<'a> {
             });
             self.columns.len() as u32 - 1
         });
-        let node = *self.node_of.entry((parent, column)).or_insert_with(|| {
-            self.nodes.push(Node { parent, column, next: 0 });
-            self.nodes.len() as u32 - 1
-        });
+        let Node { next, is_indexed, .. } = self.nodes[parent as usize];
+        let new = self.nodes.len() as u32;
+        let mut node = new;
+        if next != 0 {
+            if !is_indexed {
+                self.node_of.insert((parent, self.nodes[next as usize].column), next);
+                self.nodes[parent as usize].is_indexed = true;
+            }
+            node = *self.node_of.entry((parent, column)).or_insert(new);
+        }
+        if node == new {
+            self.nodes.push(Node { parent, column, ..Node::default() });
+        }
         self.nodes[parent as usize].next = node;
         node
     }

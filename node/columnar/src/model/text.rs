@@ -3,6 +3,7 @@
 //! The text of log bodies is indexed, so these rules are part of the segment format.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -48,9 +49,8 @@ fn write_json(value: &AnyValue, json: &mut Vec<u8>) {
             json.extend_from_slice(value_text(value).as_bytes())
         }
         // JSON has no infinities or NaN; a string preserves the value.
-        AnyValue::Double(_) | AnyValue::String(_) | AnyValue::Bytes(_) => {
-            write_string(&value_text(value), json);
-        }
+        AnyValue::Double(_) | AnyValue::Bytes(_) => write_string(&value_text(value), json),
+        AnyValue::String(text) => write_string(text, json),
         AnyValue::Array(values) => {
             json.push(b'[');
             for (index, value) in values.iter().enumerate() {
@@ -62,8 +62,8 @@ fn write_json(value: &AnyValue, json: &mut Vec<u8>) {
         AnyValue::KeyValues(attributes) => {
             // The last of equal keys wins.
             let mut sorted = Vec::from_iter(attributes.0.iter().rev());
-            sorted.sort_by(|(key, _), (other, _)| key.cmp(other));
-            sorted.dedup_by(|(key, _), (other, _)| key == other);
+            sorted.sort_by(|(key, _), (other, _)| compare_keys(key, other));
+            sorted.dedup_by(|(key, _), (other, _)| compare_keys(key, other).is_eq());
             json.push(b'{');
             for (index, (key, value)) in sorted.into_iter().enumerate() {
                 json.extend((index > 0).then_some(b','));
@@ -76,14 +76,42 @@ fn write_json(value: &AnyValue, json: &mut Vec<u8>) {
     }
 }
 
+/// Same as `a.cmp(b)`. Keys mostly differ in their first bytes, so a call to `memcmp` would take longer.
+#[inline]
+fn compare_keys(a: &str, b: &str) -> Ordering {
+    match a.bytes().zip(b.bytes()).find(|(a, b)| a != b) {
+        Some((a, b)) => a.cmp(&b),
+        None => a.len().cmp(&b.len()),
+    }
+}
+
+#[inline]
 fn write_string(text: &str, json: &mut Vec<u8>) {
-    serde_json::to_writer(json, text).expect("writing to a Vec cannot fail");
+    let needs_escape = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if text.bytes().fold(false, |any, byte| any | needs_escape(byte)) {
+        return serde_json::to_writer(json, text).expect("writing to a Vec cannot fail");
+    }
+    json.reserve(text.len() + 2);
+    json.push(b'"');
+    json.extend_from_slice(text.as_bytes());
+    json.push(b'"');
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::Attributes;
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn maps_are_written_like_those_of_serde_json(
+            pairs in proptest::collection::vec(("[ab\"é]{0,3}", "[a\\\\\"\\x00-\\x21\\x7fé]{0,3}"), 0..9),
+        ) {
+            let map = Attributes(pairs.iter().map(|(key, value)| (key.as_str().into(), value.as_str().into())).collect());
+            let expected = serde_json::to_string(&std::collections::BTreeMap::from_iter(pairs)).unwrap();
+            proptest::prop_assert_eq!(value_text(&AnyValue::KeyValues(map)).into_owned(), expected);
+        }
+    }
 
     #[test]
     fn values_become_text_as_in_the_collector() {
