@@ -75,6 +75,12 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
             status.segment_cache_bytes,
         ),
         (
+            "oteld.store.literal_cache_size",
+            "By",
+            "Memory of the cache of long texts that segments store once.",
+            status.literal_cache_bytes,
+        ),
+        (
             "oteld.store.quarantined_batches",
             "{batch}",
             "Batches quarantined because they cannot be decoded.",

@@ -494,7 +494,7 @@ impl Store {
 
     /// Sizes, counts and health of the store.
     pub fn status(&self) -> StoreStatus {
-        StoreStatus::of(&self.engine().state.lock(), &self.engine().home.cache)
+        StoreStatus::of(&self.engine().state.lock(), &self.engine().home)
     }
 
     /// Returns segment storage usage per signal and tenant. Dropped shards are included until compaction

@@ -130,7 +130,11 @@ impl Harness {
             ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new(SETTING, bytes_max)));
         let mut outcome = (None, Duration::ZERO);
         let run = || outcome = run_with_timeout(self.timeout.unwrap_or(Duration::MAX), || work(&budget));
+        // The cache of literals belongs to the store, and has a limit of its own.
+        let cached_before = self.store.status().literal_cache_bytes;
         let allocated = allocation_counter::measure(run).bytes_max;
+        let allocated =
+            allocated.saturating_sub(self.store.status().literal_cache_bytes.saturating_sub(cached_before));
         let (result, uninterrupted) = outcome;
         let charged = budget.peak_memory_bytes().min(BUDGET_BYTES);
         let status =

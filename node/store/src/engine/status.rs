@@ -7,7 +7,7 @@ use oteld_types::LogPosition;
 use serde::Serialize;
 
 use crate::engine::state::State;
-use crate::segment::cache::SegmentCache;
+use crate::segment::open::SegmentContext;
 
 /// A point-in-time report of a store's sizes, counters and health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -41,6 +41,8 @@ pub struct StoreStatus {
     /// Memory used by the segment metadata cache, in bytes. Some of it is shared with other stores in the
     /// same process.
     pub segment_cache_bytes: u64,
+    /// Memory used by the cached literals of linked columns, in bytes.
+    pub literal_cache_bytes: u64,
     pub flushes: u64,
     pub compactions: u64,
     /// Number of segments installed from peers' snapshots since startup.
@@ -59,7 +61,7 @@ pub struct StoreStatus {
 }
 
 impl StoreStatus {
-    pub(crate) fn of(state: &State, cache: &SegmentCache) -> Self {
+    pub(crate) fn of(state: &State, segments: &SegmentContext) -> Self {
         let mut rows: BTreeMap<Signal, u64> = BTreeMap::new();
         for memtable in state.memtables() {
             memtable.rows().iter().for_each(|(signal, count)| *rows.entry(*signal).or_default() += count);
@@ -87,7 +89,8 @@ impl StoreStatus {
             })),
             ids: state.memtables().map(|memtable| memtable.request_count() as u64).sum(),
             id_filter_bytes: state.segments.filter_bytes() as u64,
-            segment_cache_bytes: cache.bytes() as u64,
+            segment_cache_bytes: segments.cache.bytes() as u64,
+            literal_cache_bytes: segments.literals.bytes(),
             flushes: state.counters.flushes,
             compactions: state.counters.compactions,
             segments_installed: state.counters.segments_installed,

@@ -16,7 +16,7 @@ pub(super) const HISTORY_BYTES_MAX: usize = 32 << 20;
 
 /// The decompressed literals of recently used sources, for all segments of a store.
 #[derive(Debug)]
-pub(super) struct LiteralCache {
+pub(crate) struct LiteralCache {
     /// By the key of the segment's [`LinkedColumns`].
     literals: ByteCache<(u64, ColumnAddress), Vec<u8>>,
     next_key: AtomicU64,
@@ -26,6 +26,10 @@ impl LiteralCache {
     /// Scans are fastest if `bytes_max` is well above [`HISTORY_BYTES_MAX`]: they read about one segment at a time.
     pub(super) fn new(bytes_max: usize) -> Self {
         LiteralCache { literals: ByteCache::new(bytes_max as u64), next_key: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.literals.bytes()
     }
 }
 

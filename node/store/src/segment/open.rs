@@ -43,7 +43,7 @@ pub(crate) fn record_loss(loss: &Loss, what: impl FnOnce() -> String) -> bool {
 pub(crate) struct SegmentContext {
     pub disk: Arc<dyn Disk>,
     pub cache: Arc<SegmentCache>,
-    literals: Arc<LiteralCache>,
+    pub literals: Arc<LiteralCache>,
     pub trash: Trash,
     pub loss: Loss,
     /// The object store for tiered segments; `None` if not configured.
