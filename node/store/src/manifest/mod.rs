@@ -21,7 +21,7 @@ use crate::manifest::cursor::Cursor;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::manifest::log_gaps::LogGaps;
-use crate::segment::{ObjectFault, SegmentMeta};
+use crate::segment::{ObjectFault, SegmentMeta, is_zero};
 use crate::wal::WalEnd;
 
 /// The newest configuration of a shard that this store has seen. It fences off messages from older epochs
@@ -88,10 +88,6 @@ pub(crate) struct Manifest {
     pub lost: Option<String>,
     /// The referenced objects that are known to be missing or corrupt, by name.
     pub object_faults: BTreeMap<String, ObjectFault>,
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl Manifest {

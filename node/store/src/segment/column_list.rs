@@ -18,6 +18,10 @@ pub(super) struct PageColumn {
 }
 
 impl PageColumn {
+    pub(super) fn is_linked(&self) -> bool {
+        self.expanded_bytes > 0
+    }
+
     /// Returns the largest size that the column has while it is read.
     pub(super) fn encoded_bytes(&self) -> u64 {
         self.bytes.max(self.uncompressed_bytes).max(self.expanded_bytes)

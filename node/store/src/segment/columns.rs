@@ -54,7 +54,7 @@ impl StoredColumn {
     }
 
     pub(super) fn is_linked(&self) -> bool {
-        self.info.expanded_bytes > 0
+        self.info.is_linked()
     }
 
     /// Reads, verifies and decompresses a column that is never linked, such as one of ids. `file` must come from

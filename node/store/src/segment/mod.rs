@@ -237,7 +237,7 @@ pub(crate) struct SegmentSummary {
     pub trace_filter: Option<(u64, TraceFilter)>,
 }
 
-fn is_zero(number: &u64) -> bool {
+pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 

@@ -264,7 +264,7 @@ impl Segment {
         info: PageColumn,
         decompressed: Cow<'a, [u8]>,
     ) -> Result<Cow<'a, [u8]>, SegmentError> {
-        if info.expanded_bytes == 0 {
+        if !info.is_linked() {
             return Ok(decompressed);
         }
         let address = ColumnAddress { page: index as u32, column: info.id };

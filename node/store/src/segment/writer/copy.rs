@@ -193,7 +193,7 @@ impl SegmentWriter {
                 let renumbered = moved.renumber(&decode(stored)?, page.rows as usize, self.effort());
                 let renumbered = renumbered.map_err(SegmentError::corrupt(segment.path()))?;
                 Ok(self.columns.store(id, &renumbered).into_owned())
-            } else if info.expanded_bytes > 0 {
+            } else if info.is_linked() {
                 Ok(self.columns.link(tenant, self.pages.len(), id, &decode(stored)?))
             } else {
                 Ok(WrittenColumn { bytes: stored, info }.into_owned())
