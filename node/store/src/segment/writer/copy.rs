@@ -186,6 +186,9 @@ impl SegmentWriter {
     ) -> Result<StoredPage, SegmentError> {
         let segment = source.segment;
         let page = &segment.pages()[moved.index];
+        if page.column(REFERENCE).is_none() {
+            return Err(SegmentError::corrupt(segment.path())(FormatError::Invalid { what: "page columns" }));
+        }
         let tenant = &segment.groups()[page.group].tenant;
         let relocate = |((id, stored), info): ((u32, Cow<'_, [u8]>), PageColumn)| {
             let decode = |stored| segment.decode_column(&*source.file, moved.index, info, stored);
