@@ -161,7 +161,7 @@ impl ItemCollector {
             let instance = series["metric"]["instance"].as_str()?;
             let labels = series["metric"].to_string();
             let mut before = 0.0;
-            for sample in series["values"].as_array()? {
+            for sample in self.without_start(instance, series["values"].as_array()?) {
                 let value = sample[1].as_str()?.parse().ok()?;
                 let item = self.item_of_sample(instance, sample[0].as_f64()?, before, value);
                 before = value;
@@ -175,6 +175,17 @@ impl ItemCollector {
             }
         }
         Some(())
+    }
+
+    /// Skips the zero at which the first interval of a delta series begins. It is within the range of a query only if earlier
+    /// points were not stored, which the checker establishes from the items.
+    fn without_start<'s>(&self, instance: &str, samples: &'s [Value]) -> &'s [Value] {
+        let slot = self.run.of_instance(self.tenant(), instance).map(|(_, slot)| SeriesSlot::of(slot));
+        let is_delta = slot.is_some_and(|slot| slot != SeriesSlot::Gauge);
+        match samples {
+            [start, points @ ..] if is_delta && start[1] == "0" && !points.is_empty() => points,
+            _ => samples,
+        }
     }
 
     fn item_of_sample(&self, instance: &str, seconds: f64, before: f64, value: f64) -> Option<Item> {
@@ -310,14 +321,21 @@ mod tests {
 
     /// Parses a response in which a writer's first gauge point has `value`.
     fn shown(value: i64) -> Read {
+        read_of(0, &[value])
+    }
+
+    /// Parses a response in which a series has `values`, one per step from the start of the run.
+    fn read_of(slot: u64, values: &[i64]) -> Read {
+        let sample =
+            |(step, value): (u32, &i64)| json!([1_767_225_600.0 + f64::from(step) / 1e3, value.to_string()]);
         let series = json!({
-            "metric": { "__name__": "jepsen_items", "instance": RUN.instance(3, 0) },
-            "values": [[1_767_225_600.0, value.to_string()]],
+            "metric": { "__name__": "jepsen_items", "instance": RUN.instance(3, slot) },
+            "values": Vec::from_iter((0..).zip(values).map(sample)),
         });
         let answer = json!({ "data": { "result": [series] } }).to_string();
         let mut read = Read {
             signal: Signal::Metrics,
-            scope: Scope { writers: 3..4, from: 0, to: 8 },
+            scope: Scope { writers: 3..4, from: 0, to: 32 },
             ..Read::default()
         };
         of_search(RUN, answer.as_bytes(), &mut read).unwrap();
@@ -333,5 +351,16 @@ mod tests {
         let lesser = shown(RUN.lesser_value(item));
         assert_eq!((lesser.seen.len(), lesser.strange_count), (0, 0));
         assert_eq!(shown(RUN.value(item) - 1).strange_count, 1);
+    }
+
+    #[test]
+    fn only_a_delta_series_may_begin_with_a_zero() {
+        let sums = (0..).find(|slot| SeriesSlot::of(*slot) == SeriesSlot::Sum).unwrap();
+        let read = read_of(sums, &[0, 1, 2]);
+        assert_eq!((read.seen[&3].len(), read.strange_count), (2, 0));
+        for values in [&[0][..], &[0, 0, 1], &[1, 0], &[0, 2]] {
+            assert_eq!(read_of(sums, values).strange_count, 1, "{values:?}");
+        }
+        assert_eq!(shown(0).strange_count, 1);
     }
 }
