@@ -142,4 +142,5 @@ SHAPES = [
     Shape("audit-map", "audit events whose body is a map", "logs", COUNT, events, QUESTIONS, MAP),
     Shape("audit-shuffled", "audit events with keys in random order", "logs", COUNT, shuffled_events, QUESTIONS, MAP),
     Shape("audit-json", "audit events as JSON lines", "logs", COUNT, events, QUESTIONS, JSON_LINE),
+    Shape("shuffled-json", "JSON lines in random key order", "logs", COUNT, shuffled_events, QUESTIONS, JSON_LINE),
 ]

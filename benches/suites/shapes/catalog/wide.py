@@ -1,9 +1,9 @@
 """Wide events with 120 of 400 keys: a group of keys that all have, and the groups of some components."""
 
 from suites.shapes import values
-from suites.shapes.conditions import AnyFieldHas, AtLeast, Equals, attribute
+from suites.shapes.conditions import AnyFieldHas, AtLeast, Equals, LineHas, attribute, body
 from suites.shapes.questions import Count, Newest
-from suites.shapes.shape import AttributeGroup, Item, Shape
+from suites.shapes.shape import JSON_LINE, AttributeGroup, Item, Shape
 from suites.shapes.values import ABSENT_WORD, COMMON_WORD, RARE_ID, RARE_WORD
 
 COMPONENTS = 78
@@ -74,6 +74,14 @@ def events(rng, timeline):
         yield Item(time, next(resources), name, attributes, groups)
 
 
+def lines(rng, timeline):
+    """Yields the same events with all keys in their bodies."""
+    for item in events(rng, timeline):
+        for group in item.groups:
+            item.attributes |= group.attributes
+        yield Item(item.time_unix_nano, item.resource, item.attributes)
+
+
 QUESTIONS = [
     Newest("absent word in any field", [AnyFieldHas(ABSENT_WORD)]),
     Newest("rare word in any field", [AnyFieldHas(RARE_WORD)]),
@@ -84,7 +92,16 @@ QUESTIONS = [
     Newest("newest"),
     Newest("id in a field", [Equals(REQUEST_ID, RARE_ID)]),
 ]
+LINE_QUESTIONS = [
+    Newest("rare word", [LineHas(RARE_WORD)]),
+    Count("count of a common word", [LineHas(COMMON_WORD)]),
+    Count("filter and group", [Equals(body(TENANT.key), "tenant-3")], by=body(ROUTE.key)),
+    Count("failures by route, per minute", [AtLeast(body(STATUS.key), 500)], by=body(ROUTE.key), step=60),
+    Newest("newest"),
+    Newest("id in a field", [Equals(body(REQUEST_ID.key), RARE_ID)]),
+]
 SHAPES = [
     Shape("wide-logs", "log records with 120 of 400 keys", "logs", 200_000, events, QUESTIONS),
     Shape("wide-spans", "spans with 120 of 400 keys", "traces", 200_000, events, QUESTIONS),
+    Shape("wide-json", "JSON lines with 120 of 400 keys", "logs", 100_000, lines, LINE_QUESTIONS, JSON_LINE),
 ]
