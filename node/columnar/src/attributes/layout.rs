@@ -232,26 +232,38 @@ impl Layout {
         for (column, values) in self.selected_values(selection, &is_projected).iter().enumerate() {
             decoded.push(decode(column, values)?.into_iter());
         }
-        // The columns of each shape that has occurred, as a range of `paths`.
-        let mut paths = Vec::new();
-        let mut path_of = vec![None; self.nodes.len() + 1];
-        let mut shapes = selection.ranges().iter().flat_map(|range| &self.shapes[range.clone()]);
-        let visited = shapes.try_for_each(|shape| {
-            let (start, end) = *path_of[*shape as usize].get_or_insert_with(|| {
-                let start = paths.len();
+        self.each_sequence(selection, &is_projected, |shape, columns| visit(shape, columns, &mut decoded))
+            .ok_or(invalid)
+    }
+
+    /// Calls `visit` with the shape and the projected columns of each selected row, until it returns `None`.
+    #[inline]
+    pub(super) fn each_sequence(
+        &self,
+        selection: &Selection,
+        is_projected: &[bool],
+        mut visit: impl FnMut(u32, &[u32]) -> Option<()>,
+    ) -> Option<()> {
+        // For each shape that has occurred, the position in `paths` of its length, which its columns follow. Zero means none.
+        let mut paths = vec![0];
+        let mut path_of = vec![0_usize; self.nodes.len() + 1];
+        for shape in selection.ranges().iter().flat_map(|range| &self.shapes[range.clone()]) {
+            let start = &mut path_of[*shape as usize];
+            if *start == 0 {
+                *start = paths.len();
                 paths.extend(
                     self.path(*shape).filter(|column| is_projected[*column]).map(|column| column as u32),
                 );
-                paths[start..].reverse();
-                (start, paths.len())
-            });
-            visit(*shape, &paths[start..end], &mut decoded)
-        });
-        visited.ok_or(invalid)
+                paths.push((paths.len() - *start) as u32);
+                paths[*start..].reverse();
+            }
+            visit(*shape, &paths[*start + 1..][..paths[*start] as usize])?;
+        }
+        Some(())
     }
 
     /// Translates a selection of rows into one selection of values per column.
-    fn selected_values(&self, selection: &Selection, is_projected: &[bool]) -> Vec<Selection> {
+    pub(super) fn selected_values(&self, selection: &Selection, is_projected: &[bool]) -> Vec<Selection> {
         let mut counts = vec![0_u64; self.columns.len()];
         let mut starts = Vec::new();
         let mut ranges = vec![Vec::new(); self.columns.len()];

@@ -20,9 +20,12 @@ mod stored;
 use crate::column::{Effort, FormatError, Reader, Selection, values};
 use crate::model::Attributes;
 pub(crate) use cells::AttributeCells;
-pub(crate) use fields::{Blocks, FieldTable, FieldTableWriter, GROUP, listed_columns, lists_members};
 #[cfg(test)]
-pub(crate) use fields::{GROUP_MEMBERS_MAX, GROUP_PATH_BYTES_MAX};
+pub(crate) use fields::GROUP_MEMBERS_MAX;
+pub(crate) use fields::{
+    Blocks, FieldRows, FieldTable, FieldTableWriter, GROUP, GROUP_PATH_BYTES_MAX, listed_columns,
+    lists_members,
+};
 pub(crate) use layout::Layout;
 pub(crate) use shapes::{AttributeValues, Shapes};
 pub use stored::AttributeColumn;

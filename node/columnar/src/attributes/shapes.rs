@@ -137,7 +137,7 @@ impl<'a> FromIterator<&'a Attributes> for Shapes<'a> {
 
 impl<'a> Shapes<'a> {
     /// The shape of a row without attributes.
-    pub(super) const EMPTY: u32 = 0;
+    pub(crate) const EMPTY: u32 = 0;
 
     /// Builds a flattened table in which each row has at most one value, under the empty key.
     pub(crate) fn of_unnamed(rows: impl Iterator<Item = Option<Scalar<'a>>>) -> Self {
@@ -222,7 +222,7 @@ impl<'a> Shapes<'a> {
     /// Appends a key and type code to `shape`, as a member of the column `group` if that is set. Returns the index of their
     /// column, which is created if needed.
     #[inline]
-    pub(super) fn extend_shape(
+    pub(crate) fn extend_shape(
         &mut self,
         shape: &mut u32,
         group: Option<u32>,
@@ -279,7 +279,7 @@ impl<'a> Shapes<'a> {
 
     /// Appends a row. The caller appends its values to the columns of its shape.
     #[inline]
-    pub(super) fn push_row(&mut self, shape: u32) {
+    pub(crate) fn push_row(&mut self, shape: u32) {
         self.rows.push(shape);
     }
 

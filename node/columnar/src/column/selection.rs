@@ -151,6 +151,13 @@ impl Selection {
         &self.ranges
     }
 
+    /// Returns the selected rows in ascending order.
+    pub(crate) fn rows(&self) -> Vec<u32> {
+        let mut rows = Vec::with_capacity(self.len());
+        self.ranges.iter().for_each(|range| rows.extend(range.start as u32..range.end as u32));
+        rows
+    }
+
     /// Returns the selected elements of `values`, which must contain the whole column.
     pub fn take<T>(&self, mut values: Vec<T>) -> Vec<T> {
         debug_assert_eq!(values.len(), self.count, "all values of the column");
@@ -183,12 +190,12 @@ impl Selection {
     }
 
     /// Maps this row selection onto a sparse column that has values only for rows with `kinds[row] == kind`.
-    pub fn nested_equal(&self, kinds: &[u8], kind: u8) -> Selection {
+    pub fn nested_equal<T: Copy + PartialEq>(&self, kinds: &[T], kind: T) -> Selection {
         let mut nested = Selection { count: 0, ranges: Vec::new(), len: 0 };
         let mut row = 0;
         // Sum in `u8` so that the loop vectorizes with as many lanes as possible.
-        let in_run = |run: &[u8]| usize::from(run.iter().map(|found| u8::from(*found == kind)).sum::<u8>());
-        let count = |kinds: &[u8]| kinds.chunks(usize::from(u8::MAX)).map(in_run).sum::<usize>();
+        let in_run = |run: &[T]| usize::from(run.iter().map(|found| u8::from(*found == kind)).sum::<u8>());
+        let count = |kinds: &[T]| kinds.chunks(usize::from(u8::MAX)).map(in_run).sum::<usize>();
         for range in &self.ranges {
             nested.count += count(&kinds[row..range.start]);
             let wanted = count(&kinds[range.clone()]);

@@ -1,10 +1,10 @@
-//! The log bodies of a page. In a segment, maps are in [`map_bodies`], structured lines in [`body_fields`], and the
-//! others in [`body_blocks`].
+//! The log bodies of a page. In a segment, maps are in [`map_bodies`], JSON and logfmt lines in
+//! [`structured_lines`], and the others in [`body_blocks`].
 
 use std::rc::Rc;
 
-use super::body_fields::{self, BodyFields, Layout};
 use super::logs::{BODY, BODY_LENGTH};
+use super::structured_lines::{self, StructuredLines};
 use super::{ColumnBatch, body_blocks, map_bodies};
 use crate::attributes::Blocks;
 use crate::column::gather::{self, Positions};
@@ -17,7 +17,7 @@ const BODY_BYTES_MIN: usize = 8;
 pub(super) fn is_body_column(id: u32) -> bool {
     id == BODY.id()
         || body_blocks::is_block_column(id)
-        || body_fields::is_field_column(id)
+        || structured_lines::is_line_column(id)
         || Blocks::BODIES.contains(id)
 }
 
@@ -27,14 +27,24 @@ pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams
         return table.column(BODY, |out, effort| values::encode_mixed(out, effort, bodies));
     }
     let start = table.bytes_written();
-    match body_fields::encode(table, bodies) {
-        Some(ids) => {
-            let others = (0..bodies.len()).filter(|row| ids[*row] == 0);
-            let (bodies, streams): (Vec<_>, Vec<_>) = others.map(|row| (bodies[row], streams[row])).unzip();
-            body_blocks::encode(table, &bodies, &streams);
-        }
-        None => body_blocks::encode(table, bodies, streams),
-    }
+    body_blocks::encode(table, bodies, streams);
+    encode_lengths(table, bodies, start);
+}
+
+/// Same as [`encode`] for a segment, but adds the structured lines as a field table.
+pub(super) fn encode_with_lines(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams: &[u32]) {
+    let start = table.bytes_written();
+    let Some(is_structured) = structured_lines::encode(table, bodies) else {
+        return encode(table, bodies, streams);
+    };
+    let rows = (0..bodies.len()).filter(|row| !is_structured[*row]);
+    let (others, streams): (Vec<_>, Vec<_>) = rows.map(|row| (bodies[row], streams[row])).unzip();
+    body_blocks::encode(table, &others, &streams);
+    encode_lengths(table, bodies, start);
+}
+
+/// Adds [`BODY_LENGTH`] if it pays. `start` is the size of `table` before the bodies.
+fn encode_lengths(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], start: usize) {
     if bodies.len() >= integers::BLOCK && table.bytes_written() - start >= bodies.len() * BODY_BYTES_MIN {
         let len =
             |body: &Scalar<'_>| if let Scalar::Text(text) = body { Some(text.len() as i64) } else { None };
@@ -45,11 +55,15 @@ pub(super) fn encode(table: &mut TableWriter<'_>, bodies: &[Scalar<'_>], streams
 
 /// Hides the bodies, so that [`decode`] yields empty values.
 pub(super) fn exclude(table: &mut Table<'_>) {
-    table.exclude(&[BODY, body_blocks::BLOCK_ROWS, body_fields::LAYOUT, Blocks::BODIES.column(0)]);
+    table.exclude(&[BODY, body_blocks::BLOCK_ROWS, Blocks::BODIES.column(0)]);
+    table.exclude(&structured_lines::LAYOUTS);
 }
 
 fn has_bodies(table: &Table<'_>) -> bool {
-    [BODY, body_blocks::BLOCK_ROWS, body_fields::LAYOUT].into_iter().any(|column| table.has(column))
+    [BODY, body_blocks::BLOCK_ROWS]
+        .into_iter()
+        .chain(structured_lines::LAYOUTS)
+        .any(|column| table.has(column))
 }
 
 /// Passes the selected bodies to `visit` in parts, each a column of mixed values with a selection. Returns the index of each
@@ -59,27 +73,31 @@ fn for_each_part(
     selection: &Selection,
     mut visit: impl FnMut(&mut Reader<'_>, &Selection) -> Result<(), FormatError>,
 ) -> Result<Option<Vec<u32>>, FormatError> {
-    let layout = Layout::read(table, selection.count())?;
-    let in_blocks =
-        layout.as_ref().map_or_else(|| selection.clone(), |of| selection.nested_equal(&of.ids, 0));
+    let lines = StructuredLines::read(table, selection.count())?;
+    let in_blocks = match &lines {
+        Some(lines) => selection.nested_equal(&lines.is_structured, false),
+        None => selection.clone(),
+    };
     for (column, selection) in body_blocks::selected_blocks(table, &in_blocks)? {
         visit(&mut table.reader(column)?.ok_or_else(|| table.invalid())?, &selection)?;
     }
-    let Some(layout) = layout.filter(|_| in_blocks.len() < selection.len()) else { return Ok(None) };
+    let Some(lines) = lines.filter(|_| in_blocks.len() < selection.len()) else { return Ok(None) };
 
-    let mut structured = Vec::new();
-    let mut order = Vec::with_capacity(selection.len());
-    for row in selection.ranges().iter().cloned().flatten() {
-        if layout.ids[row] == 0 {
-            order.push((order.len() - structured.len()) as u32);
-        } else {
-            order.push((in_blocks.len() + structured.len()) as u32);
-            structured.push(row as u32);
-        }
+    let is_structured =
+        Vec::from_iter(selection.rows().into_iter().map(|row| lines.is_structured[row as usize]));
+    let structured = selection.narrow(|index| is_structured[index]);
+    let column = lines.assemble(table, &structured)?;
+    visit(&mut Reader::new(&column, "structured lines"), &Selection::all(structured.len()))?;
+    if in_blocks.is_empty() {
+        return Ok(None);
     }
-    let column = layout.assemble(table, &structured)?;
-    visit(&mut Reader::new(&column, "body fields"), &Selection::all(structured.len()))?;
-    Ok((!in_blocks.is_empty()).then_some(order))
+    // The next index among the bodies in blocks, and among the structured lines.
+    let mut next = [0, in_blocks.len() as u32];
+    let order = is_structured.into_iter().map(|is_structured| {
+        let next = &mut next[usize::from(is_structured)];
+        std::mem::replace(next, *next + 1)
+    });
+    Ok(Some(order.collect()))
 }
 
 fn reorder<T: Clone>(values: Vec<T>, order: Option<Vec<u32>>) -> Vec<T> {
@@ -159,7 +177,7 @@ fn has_bit(bitmap: &[u64], row: u32) -> bool {
     bitmap[row as usize / 64] >> (row % 64) & 1 != 0
 }
 
-impl<'a> ColumnBatch<'a> {
+impl ColumnBatch<'_> {
     /// Deselects the rows that cannot match. It must precede the first access to a column.
     pub fn retain_matches(&mut self, BodyMatches { possible, unverified }: BodyMatches) {
         self.unverified = Some(unverified);
@@ -194,7 +212,7 @@ impl<'a> ColumnBatch<'a> {
             let mut bodies = Vector::default();
             let selected = self.positions().selection();
             let order = for_each_part(table, &selected, |reader, selection| {
-                let rows = Vec::from_iter(selection.ranges().iter().cloned().flatten().map(|row| row as u32));
+                let rows = selection.rows();
                 bodies.append(gather::mixed(reader, Positions { count: selection.count(), rows: &rows })?);
                 Ok(())
             })?;
@@ -223,10 +241,5 @@ impl<'a> ColumnBatch<'a> {
             })?;
             Ok(is_all_text.then(|| reorder(mask, order)))
         })
-    }
-
-    /// Returns the JSON and logfmt bodies as columns; `None` if the page stores none that way.
-    pub fn body_fields(&self) -> Result<Option<BodyFields<'a>>, FormatError> {
-        BodyFields::open(self.page(), &self.rows)
     }
 }

@@ -1,4 +1,4 @@
-//! The log bodies of a page that are not stored as [fields](super::body_fields). A large segment page stores them in blocks
+//! The log bodies of a page that are not [structured lines](super::structured_lines). A large segment page stores them in blocks
 //! that are page columns of their own, so a query reads and decompresses only the blocks that have selected rows.
 
 use std::ops::Range;

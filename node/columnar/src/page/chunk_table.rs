@@ -110,7 +110,15 @@ impl ChunkTable {
                     let decode = |mut table: Table<'_>| {
                         Ok(vec![ChunkTable::decode(&mut table, schema, &items, heap)?])
                     };
-                    ChunkColumn::List { starts, items: table.table(column, items.count(), decode)?.pop() }
+                    let mut decoded = table.table(column, items.count(), decode)?.pop();
+                    if let Some(events) = decoded.as_mut().filter(|_| column == spans::EVENTS)
+                        && let Some(fields) = spans::event_fields(table, items.count())?
+                    {
+                        let position = events.position(spans::event::ATTRIBUTES);
+                        events.columns[position] =
+                            ChunkColumn::Attributes(fields.cells(table, &items, heap)?);
+                    }
+                    ChunkColumn::List { starts, items: decoded }
                 }
             });
         }
@@ -120,8 +128,11 @@ impl ChunkTable {
     /// # Panics
     /// If the schema lacks `column`.
     pub(super) fn column(&self, column: Column) -> &ChunkColumn {
-        &self.columns
-            [self.schema.iter().position(|(other, _)| *other == column).expect("the schema has the column")]
+        &self.columns[self.position(column)]
+    }
+
+    fn position(&self, column: Column) -> usize {
+        self.schema.iter().position(|(other, _)| *other == column).expect("the schema has the column")
     }
 
     /// Estimates the size of each of the `len` rows like the `weight` module, given the size of an empty row.

@@ -1,5 +1,6 @@
 //! Human-readable names of page columns.
 
+use crate::attributes::Blocks;
 use crate::model::Signal;
 
 /// Display names of the columns of a metrics page, indexed by column id minus one.
@@ -69,6 +70,9 @@ pub fn column_name(signal: Signal, id: u32) -> String {
     }
     if signal == Signal::Logs && super::bodies::is_body_column(id) {
         return "body".to_owned();
+    }
+    if Blocks::EVENT_ATTRIBUTES.contains(id) {
+        return "events".to_owned();
     }
     let names: &[&str] = match signal {
         Signal::Metrics => &METRICS,

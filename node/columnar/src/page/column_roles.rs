@@ -23,6 +23,8 @@ pub enum ColumnRole {
     SharedAttributes,
     /// The values of one attribute, or of one path within a map.
     Attribute(Arc<str>),
+    /// All blocks of the attributes of span events.
+    EventAttributes,
 }
 
 impl ColumnRole {
@@ -36,6 +38,8 @@ impl ColumnRole {
     pub fn of(signal: Signal, summary: &PageSummary, id: u32) -> Self {
         if signal == Signal::Logs && bodies::is_body_column(id) {
             ColumnRole::Body
+        } else if Blocks::EVENT_ATTRIBUTES.contains(id) {
+            ColumnRole::EventAttributes
         } else if Blocks::ATTRIBUTES.is_shared(id) {
             ColumnRole::SharedAttributes
         } else if attribute_table::is_split_column(id) || attributes_of(signal).map(Column::id) == Some(id) {
@@ -65,6 +69,7 @@ impl OpenPage<'_> {
         let (PageColumns::Lazy(source), Some(summary)) = (&self.columns, self.summary) else { return };
         source.announce(&|id| match ColumnRole::of(self.signal, summary, id) {
             ColumnRole::Body => projection.body,
+            ColumnRole::EventAttributes => projection.events,
             ColumnRole::Attribute(path) => {
                 projection.attributes.is_none_or(|is_projected| path_prefixes(&path).any(is_projected))
             }

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use crate::attributes::{GROUP_MEMBERS_MAX, GROUP_PATH_BYTES_MAX};
 use crate::column::canonical::{attributes_bytes, row_bytes};
-use crate::column::{Effort, FormatError, Selection, Vector};
+use crate::column::{Effort, FormatError, Scalar, Selection, Vector};
 use crate::model::{AnyValue, Attributes, LogRecord, LogRow, RequestId, Rows, Signal, Stream, StreamId};
 use crate::page::{self, ColumnBatch, OpenPage, PageColumns, PageRecords, Projection};
 
@@ -44,13 +44,13 @@ fn record() -> impl Strategy<Value = LogRecord> {
     })
 }
 
-fn rows_of(records: Vec<LogRecord>) -> Vec<LogRow> {
+pub(super) fn rows_of(records: Vec<LogRecord>) -> Vec<LogRow> {
     let stream = Arc::new(Stream { id: StreamId(1), resource: Arc::default(), scope: Arc::default() });
     let row = |(ordinal, record)| LogRow { stream: stream.clone(), request: RequestId(1), ordinal, record };
     (0..).zip(records).map(row).collect()
 }
 
-fn open<'a>(bytes: &'a [u8], rows: &'a [LogRow], selection: Selection) -> OpenPage<'a> {
+pub(super) fn open<'a>(bytes: &'a [u8], rows: &'a [LogRow], selection: Selection) -> OpenPage<'a> {
     OpenPage {
         columns: PageColumns::Loaded(bytes.into()),
         signal: Signal::Logs,
@@ -77,7 +77,7 @@ fn rewrite(page: &OpenPage<'_>, has_field_tables: bool) -> Result<Vec<u8>, Forma
 }
 
 /// Returns `rows` as a batch, and as a page with field tables.
-fn encode(rows: &[LogRow]) -> Result<[Vec<u8>; 2], FormatError> {
+pub(super) fn encode(rows: &[LogRow]) -> Result<[Vec<u8>; 2], FormatError> {
     let mut batch = Vec::new();
     page::encode(&mut batch, Effort::Fast, &Rows::Logs(rows.to_vec()), &vec![0; rows.len()]);
     let page = rewrite(&open(&batch, rows, Selection::all(rows.len())), true)?;
@@ -93,7 +93,7 @@ fn bits_of_rows(vector: &Vector) -> Vec<Option<Vec<u8>>> {
     (0..vector.len()).map(|row| vector.get(row).map(|value| bits(&value.to_value()))).collect()
 }
 
-fn check_batch(batch: &ColumnBatch<'_>, expected: &[&LogRow]) -> Result<(), FormatError> {
+pub(super) fn check_batch(batch: &ColumnBatch<'_>, expected: &[&LogRow]) -> Result<(), FormatError> {
     let rows = batch.logs(&Projection::ALL)?;
     assert!(rows.iter().map(row_bytes).eq(expected.iter().map(|row| row_bytes(*row))), "{rows:?}");
     let records = || expected.iter().map(|row| &row.record);
@@ -156,9 +156,10 @@ proptest! {
             let _ = ColumnBatch::of_page(page, |batch| {
                 let _ = (batch.logs(&Projection::ALL), batch.bodies(), batch.attribute_keys());
                 let _ = PATHS.map(|path| batch.attribute_at(path));
-                let Some(maps) = batch.map_bodies()? else { return Ok(()) };
-                for column in maps.columns(|_| true) {
-                    let _ = (maps.are_groups(), maps.keys(&column), maps.values(&[column]));
+                for maps in batch.body_fields()? {
+                    for column in maps.columns(|_| true) {
+                        let _ = (maps.rows(), maps.line_with(&column, Scalar::EMPTY), maps.values(&[column]));
+                    }
                 }
                 Ok::<_, FormatError>(())
             });

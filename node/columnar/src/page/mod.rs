@@ -27,6 +27,7 @@ mod record_columns;
 mod samples;
 mod spans;
 mod stream_fields;
+mod structured_lines;
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -43,12 +44,11 @@ use crate::index::PageSummary;
 use crate::model::{Rows, Signal, Stream};
 pub use attribute_table::split_attributes;
 pub use bodies::BodyMatches;
-pub use body_fields::{BodyFields, LineFormat, Skeleton};
+pub use body_fields::{BodyFields, BodyFormat};
 pub use column_batch::{ColumnBatch, Field, StreamColumn};
 pub use column_names::column_name;
 pub use column_roles::{ColumnRole, is_content_column};
 pub use histograms::{HistogramRef, HistogramRun};
-pub use map_bodies::MapBodies;
 pub use metrics::{PointFilter, SlotRanges, encode_points};
 pub use point_columns::{PointColumns, PointRef};
 pub use record_chunk::{PageRecords, RecordChunk, RecordRef};
@@ -63,11 +63,7 @@ pub const REFERENCE: Column = Column::first(1);
 
 /// Returns the first version of segments that can have the page column `id`.
 pub fn version_of_column(id: u32) -> SegmentVersion {
-    if Blocks::ATTRIBUTES.contains(id) || Blocks::BODIES.contains(id) {
-        SegmentVersion::V2
-    } else {
-        SegmentVersion::V1
-    }
+    if Blocks::ALL.iter().any(|blocks| blocks.contains(id)) { SegmentVersion::V2 } else { SegmentVersion::V1 }
 }
 
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.
@@ -131,11 +127,27 @@ pub struct Projection<'a> {
     pub attributes: Option<&'a dyn Fn(&str) -> bool>,
     /// Whether to decode span events and links.
     pub events: bool,
+    /// Same as `attributes`, for those of span events.
+    pub event_attributes: Option<&'a dyn Fn(&str) -> bool>,
 }
 
 impl Projection<'_> {
     pub const ALL: Projection<'static> =
-        Projection { body: true, fields: true, attributes: None, events: true };
+        Projection { body: true, fields: true, attributes: None, events: true, event_attributes: None };
+
+    /// Only the streams, the timestamps and the row keys, and of spans the fields other than attributes, events and links.
+    pub const KEYS: Projection<'static> = Projection {
+        body: false,
+        fields: false,
+        attributes: Some(&|_| false),
+        events: false,
+        ..Projection::ALL
+    };
+
+    /// Returns whether spans are decoded completely.
+    pub fn has_whole_spans(&self) -> bool {
+        self.attributes.is_none() && self.events && self.event_attributes.is_none()
+    }
 }
 
 /// The column data of a page, either in memory or loaded on demand.

@@ -29,10 +29,12 @@ pub(super) enum Values<'a> {
     SpanAndParentIds(Vec<[SpanId; 2]>),
     Texts(Vec<&'a str>),
     Bodies(Vec<Scalar<'a>>),
-    /// Same as `Bodies`, but the maps are written as a field table.
+    /// Same as `Bodies`, but maps and structured lines are written as field tables.
     FieldBodies(Vec<Scalar<'a>>),
     Attributes(Shapes<'a>),
     FieldAttributes(FieldTableWriter<'a>),
+    /// Its blocks are columns of the page, not of the table of events.
+    EventAttributes(FieldTableWriter<'a>),
     /// The concatenated list items of all rows.
     Table(RecordColumns<'a>),
 }
@@ -61,16 +63,27 @@ macro_rules! values {
     };
 }
 
-impl RecordColumns<'_> {
-    /// Makes the page have its row attributes and its map bodies as field tables, which need segments of version 2.
+impl<'a> RecordColumns<'a> {
+    /// Makes the page have the attributes of its rows and events, and its structured bodies as field tables, which need segments of version 2.
     pub fn use_field_tables(&mut self) {
         for (_, values) in &mut self.columns {
             *values = match mem::replace(values, Values::Omitted) {
                 Values::Bodies(bodies) => Values::FieldBodies(bodies),
-                Values::Attributes(shapes) => Values::FieldAttributes(FieldTableWriter::new(shapes)),
+                Values::Attributes(shapes) => Values::FieldAttributes(FieldTableWriter::flattened(shapes)),
                 other => other,
             };
         }
+        // The summary of a page lists only the top-level keys of events, so their maps stay whole.
+        if let Some(Values::Table(events)) = self.values_mut(spans::EVENTS)
+            && let Some(attributes) = events.values_mut(spans::event::ATTRIBUTES)
+            && let Values::Attributes(shapes) = mem::replace(attributes, Values::Omitted)
+        {
+            *attributes = Values::EventAttributes(FieldTableWriter::new(shapes));
+        }
+    }
+
+    fn values_mut(&mut self, wanted: Column) -> Option<&mut Values<'a>> {
+        self.columns.iter_mut().find(|(column, _)| *column == wanted).map(|(_, values)| values)
     }
 
     /// Returns the total length of the strings of at least `bytes_min` bytes in the bodies and attributes, at any depth.
@@ -88,7 +101,9 @@ impl RecordColumns<'_> {
         let of_column = |(_, values): &(Column, Values<'_>)| match values {
             Values::Bodies(bodies) | Values::FieldBodies(bodies) => of_values(bodies),
             Values::Attributes(shapes) => of_attributes(&shapes.columns),
-            Values::FieldAttributes(fields) => of_attributes(&fields.columns),
+            Values::FieldAttributes(fields) | Values::EventAttributes(fields) => {
+                of_attributes(&fields.columns)
+            }
             Values::Table(items) => items.long_text_bytes(bytes_min),
             _ => 0,
         };
@@ -105,7 +120,7 @@ impl RecordColumns<'_> {
         for (column, values) in &self.columns {
             let column = *column;
             match values {
-                Values::Omitted => {}
+                Values::Omitted | Values::EventAttributes(_) => {}
                 Values::Integers(values) => {
                     table.column(column, |out, effort| {
                         integers::encode_u64(out, effort, values.iter().copied())
@@ -128,7 +143,14 @@ impl RecordColumns<'_> {
                 Values::FieldBodies(values) => map_bodies::encode(table, values, references),
                 Values::Attributes(shapes) => table.column(column, |out, effort| shapes.encode(out, effort)),
                 Values::FieldAttributes(fields) => fields.encode(table, Blocks::ATTRIBUTES),
-                Values::Table(items) => table.table(column, items.len, |table| items.write(table, &[])),
+                Values::Table(items) => {
+                    table.table(column, items.len, |table| items.write(table, &[]));
+                    for (_, values) in &items.columns {
+                        if let Values::EventAttributes(fields) = values {
+                            fields.encode(table, Blocks::EVENT_ATTRIBUTES);
+                        }
+                    }
+                }
             }
         }
     }
@@ -143,7 +165,7 @@ impl RecordColumns<'_> {
     fn attributes(&self, wanted: Column) -> &[AttributeValues<'_>] {
         match self.columns.iter().find(|(column, _)| *column == wanted) {
             Some((_, Values::Attributes(shapes))) => &shapes.columns,
-            Some((_, Values::FieldAttributes(fields))) => &fields.columns,
+            Some((_, Values::FieldAttributes(fields) | Values::EventAttributes(fields))) => &fields.columns,
             _ => unreachable!("the schema has this column"),
         }
     }

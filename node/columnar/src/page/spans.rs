@@ -7,7 +7,7 @@ use foldhash::HashMap;
 use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
 use super::{Projection, attribute_table, lists, put_ids};
-use crate::attributes;
+use crate::attributes::{self, Blocks, FieldTable};
 use crate::column::gather::{self, Positions};
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers};
 use crate::entities::collect;
@@ -173,8 +173,7 @@ pub(super) fn decode(
     let mut dropped_events = table.read(DROPPED_EVENTS, selection, integers::decode_as)?.into_iter();
     let (link_counts, links_of_rows) = table.counts(LINK_COUNT, LINKS, selection)?;
     let mut dropped_links = table.read(DROPPED_LINKS, selection, integers::decode_as)?.into_iter();
-    let events =
-        table.table(EVENTS, events_of_rows.count(), |table| decode_events(table, &events_of_rows))?;
+    let events = decode_events(table, &events_of_rows, parts.event_attributes.unwrap_or(&|_| true))?;
     let mut events = lists(table.invalid(), event_counts, events)?;
     let links = table.table(LINKS, links_of_rows.count(), |table| decode_links(table, &links_of_rows))?;
     let mut links = lists(table.invalid(), link_counts, links)?;
@@ -233,19 +232,40 @@ fn event_columns<'a>(events: &[&'a SpanEvent]) -> RecordColumns<'a> {
     RecordColumns { len: events().len(), columns }
 }
 
-fn decode_events(mut table: Table<'_>, selection: &Selection) -> Result<Vec<SpanEvent>, FormatError> {
-    let mut times = table.read(event::TIME, selection, integers::decode_u64)?.into_iter();
-    let mut names = table.read(event::NAME, selection, bytes::decode_strings)?.into_iter();
-    let mut attributes = table.read(event::ATTRIBUTES, selection, attributes::decode)?.into_iter();
-    let mut dropped = table.read(event::DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
-    collect(table.invalid(), selection.len(), || {
-        Some(SpanEvent {
-            time_unix_nano: times.next()?,
-            name: names.next()?,
-            attributes: attributes.next()?,
-            dropped_attributes_count: dropped.next()?,
+/// Returns the attributes of the `count` events of a page; `None` if they are in the table of events.
+pub(super) fn event_fields(page: &mut Table<'_>, count: usize) -> Result<Option<FieldTable>, FormatError> {
+    if count == 0 { Ok(None) } else { FieldTable::read(page, Blocks::EVENT_ATTRIBUTES, count) }
+}
+
+/// Decodes the selected events of a page, with the attributes whose keys satisfy `is_projected`.
+fn decode_events(
+    page: &mut Table<'_>,
+    selection: &Selection,
+    is_projected: &dyn Fn(&str) -> bool,
+) -> Result<Vec<SpanEvent>, FormatError> {
+    let mut events = page.table(EVENTS, selection.count(), |mut table| {
+        let mut times = table.read(event::TIME, selection, integers::decode_u64)?.into_iter();
+        let mut names = table.read(event::NAME, selection, bytes::decode_strings)?.into_iter();
+        let projected =
+            |reader: &mut _, selection: &_| attributes::decode_projected(reader, selection, is_projected);
+        let mut attributes = table.read(event::ATTRIBUTES, selection, projected)?.into_iter();
+        let mut dropped = table.read(event::DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
+        collect(table.invalid(), selection.len(), || {
+            Some(SpanEvent {
+                time_unix_nano: times.next()?,
+                name: names.next()?,
+                attributes: attributes.next()?,
+                dropped_attributes_count: dropped.next()?,
+            })
         })
-    })
+    })?;
+    if !events.is_empty()
+        && let Some(fields) = event_fields(page, selection.count())?
+    {
+        let rows = fields.materialize(page, selection, is_projected)?;
+        events.iter_mut().zip(rows).for_each(|(event, attributes)| event.attributes = attributes);
+    }
+    Ok(events)
 }
 
 /// Column ids of the span link table.

@@ -34,8 +34,8 @@ pub use crate::index::dictionaries::Listing;
 pub use crate::index::text::SubstringFilter;
 use crate::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 pub use crate::page::{
-    BodyFields, ColumnBatch, Field, HistogramRef, HistogramRun, LineFormat, MapBodies, PointProjection,
-    Projection, Skeleton, StreamColumn, StreamField, StreamList, ValueRef,
+    BodyFields, BodyFormat, ColumnBatch, Field, HistogramRef, HistogramRun, PointProjection, Projection,
+    StreamColumn, StreamField, StreamList, ValueRef,
 };
 pub use crate::series::{LabelSource, SeriesLabel};
 pub use budget::{MemoryReservation, QueryMemory, ScanBudget};

@@ -433,7 +433,7 @@ impl Names<'_> {
         }
         let nested = [(AttributeScope::Event, Field::EventName), (AttributeScope::Link, Field::LinkSpanId)];
         for (_, field) in nested.iter().filter(|(scope, _)| scopes.contains(scope)) {
-            let spans = SpanProjection::of_fields([field]).read(&batch.subset(&may_have(batch, field)?))?;
+            let spans = SpanProjection::EVENTS_AND_LINKS.read(&batch.subset(&may_have(batch, field)?))?;
             spans.iter().for_each(|row| self.add_span_keys(scopes, &row.span));
         }
         Ok(())

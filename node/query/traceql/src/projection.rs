@@ -10,26 +10,49 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use super::ast::{AttributeScope, Expr, Field, Spanset};
 
 /// The span attributes, events and links that a query needs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SpanProjection {
-    /// Keys or paths of the span attributes to read; `None` means all.
-    keys: Option<BTreeSet<String>>,
+    span_keys: Keys,
     events: bool,
+    event_keys: Keys,
+}
+
+/// The keys or paths of the attributes to read; `None` means all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Keys(Option<BTreeSet<String>>);
+
+impl Keys {
+    const ALL: Self = Keys(None);
+    const NONE: Self = Keys(Some(BTreeSet::new()));
+
+    fn insert(&mut self, path: &str) {
+        if let Some(paths) = &mut self.0 {
+            paths.insert(path.to_owned());
+        }
+    }
+
+    /// Returns a test for the top-level keys to read; `None` if all are.
+    fn matcher(&self) -> Option<impl Fn(&str) -> bool> {
+        self.0.as_ref().map(|paths| |key: &str| paths.iter().any(|path| leads_to(key, path)))
+    }
 }
 
 impl SpanProjection {
-    pub(super) const ALL: Self = SpanProjection { keys: None, events: true };
+    pub(super) const ALL: Self = SpanProjection { span_keys: Keys::ALL, events: true, event_keys: Keys::ALL };
+    pub(super) const EVENTS_AND_LINKS: Self =
+        SpanProjection { span_keys: Keys::NONE, events: true, event_keys: Keys::ALL };
 
     /// Computes the projection for `query` plus the additional output fields in `shown`.
     pub(super) fn of<'a>(query: &Spanset, shown: impl IntoIterator<Item = &'a Field>) -> Self {
-        let mut reads = SpanProjection { keys: Some(BTreeSet::new()), events: false };
+        let mut reads = SpanProjection { span_keys: Keys::NONE, events: false, event_keys: Keys::NONE };
         for condition in query.conditions() {
             match condition {
                 Expr::Contains(_) => return SpanProjection::ALL,
                 // A tag search also examines event attributes.
                 Expr::Text { key, .. } => {
-                    reads.events = true;
-                    reads.add(&Field::Attribute { scope: AttributeScope::Span, key: key.clone() });
+                    for scope in [AttributeScope::Span, AttributeScope::Event] {
+                        reads.add(&Field::Attribute { scope, key: key.clone() });
+                    }
                 }
                 _ => {}
             }
@@ -39,10 +62,6 @@ impl SpanProjection {
         reads
     }
 
-    pub(super) fn of_fields<'a>(fields: impl IntoIterator<Item = &'a Field>) -> Self {
-        SpanProjection::of(&Spanset::all(), fields)
-    }
-
     /// Materializes the selected spans of a batch.
     pub(super) fn read(&self, batch: &ColumnBatch<'_>) -> Result<Vec<SpanRow>, FormatError> {
         self.with_projection(|projection| batch.spans(projection))
@@ -50,19 +69,25 @@ impl SpanProjection {
 
     pub(super) fn add(&mut self, field: &Field) {
         self.events |= field.is_event_level() || field.is_link_level();
-        if let (Field::Attribute { scope: AttributeScope::Any | AttributeScope::Span, key }, Some(keys)) =
-            (field, &mut self.keys)
-        {
-            keys.insert(key.clone());
+        match field {
+            Field::Attribute { scope: AttributeScope::Any | AttributeScope::Span, key } => {
+                self.span_keys.insert(key)
+            }
+            Field::Attribute { scope: AttributeScope::Event, key } => self.event_keys.insert(key),
+            _ => {}
         }
     }
 
     /// Calls `read` with the equivalent projection for the store's scan.
     pub(super) fn with_projection<T>(&self, read: impl FnOnce(&Projection<'_>) -> T) -> T {
-        let matches =
-            |key: &str| self.keys.as_ref().is_none_or(|keys| keys.iter().any(|path| leads_to(key, path)));
-        let attributes = self.keys.is_some().then_some(&matches as &dyn Fn(&str) -> bool);
-        read(&Projection { attributes, events: self.events, ..Projection::ALL })
+        let span_keys = self.span_keys.matcher();
+        let event_keys = self.event_keys.matcher();
+        read(&Projection {
+            attributes: span_keys.as_ref().map(|matches| matches as _),
+            events: self.events,
+            event_attributes: event_keys.as_ref().map(|matches| matches as _),
+            ..Projection::ALL
+        })
     }
 
     /// Runs `request` with this projection.

@@ -189,9 +189,8 @@ impl Segment {
             let mut chunk = self.series_chunk(&*self.file()?, &mut series, index, None)?;
             return Ok(Rows::Metrics(chunk.take_first_rows(series.dictionary())));
         }
-        let keys = Projection { body: false, fields: false, attributes: Some(&|_| false), events: false };
         let page = self.read_page(&*self.file()?, index)?;
-        page.read(&page.rows, &keys).map_err(SegmentError::corrupt(self.path()))
+        page.read(&page.rows, &Projection::KEYS).map_err(SegmentError::corrupt(self.path()))
     }
 
     /// Reads the log records or spans of a page whose event time is at least `floor_unix_nano`, with their keys.

@@ -364,8 +364,7 @@ fn log_answers(scan: &dyn Scan, scope: &ScanScope) -> Answers {
             && !matches!(&row.record.body, AnyValue::String(line) if !is_even(line) || !line.contains('e'))
     };
     for (body, is_filtered) in [(false, false), (true, false), (true, true)] {
-        let projection =
-            Projection { body, fields: is_filtered, attributes: Some(&|_| false), events: false };
+        let projection = Projection { body, fields: is_filtered, ..Projection::KEYS };
         let of_traces = is_filtered.then(|| Predicate::TraceIds(traces.clone()));
         let predicate = Predicate::all(of_traces.into_iter().chain([streams()]));
         let mut rows = Vec::new();

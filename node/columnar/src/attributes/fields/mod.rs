@@ -1,4 +1,4 @@
-//! Field tables: the attributes or the map bodies of a segment page, with one column per path and type (ADR 78).
+//! Field tables: the attributes or the structured bodies of a segment page, with one column per path and type (ADR 78).
 //!
 //! ```text
 //! order: {id: 7, paid: true}, retry: 1      columns: order (group), order.id, order.paid, retry
@@ -17,7 +17,7 @@ mod write;
 
 use super::AttributeValues;
 use crate::column::{Column, values};
-pub(crate) use read::FieldTable;
+pub(crate) use read::{FieldRows, FieldTable};
 pub(crate) use write::FieldTableWriter;
 
 /// The type code of a column that stands for a map whose members are columns too.
@@ -67,8 +67,13 @@ pub(crate) struct Blocks {
 impl Blocks {
     pub(crate) const ATTRIBUTES: Blocks = Blocks { first_id: 1024 };
     pub(crate) const BODIES: Blocks = Blocks { first_id: 1024 + BLOCKS_MAX };
+    pub(crate) const LINES: Blocks = Blocks { first_id: 1024 + 2 * BLOCKS_MAX };
+    /// Its rows are the events of a page of spans.
+    pub(crate) const EVENT_ATTRIBUTES: Blocks = Blocks { first_id: 1024 + 3 * BLOCKS_MAX };
+    pub(crate) const ALL: [Blocks; 4] =
+        [Blocks::ATTRIBUTES, Blocks::BODIES, Blocks::LINES, Blocks::EVENT_ATTRIBUTES];
 
-    pub(crate) fn column(self, block: u32) -> Column {
+    pub(crate) const fn column(self, block: u32) -> Column {
         Column::added(self.first_id + block)
     }
 

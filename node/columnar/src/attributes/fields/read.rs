@@ -41,6 +41,25 @@ struct Projected<'t> {
     values: Vec<Reader<'t>>,
 }
 
+/// All values of some rows.
+pub(crate) struct FieldRows {
+    layout: Layout,
+    /// For each column, the values of those rows that have it. Groups and empty values are null.
+    pub(crate) values: Vec<Vector>,
+}
+
+impl FieldRows {
+    /// Calls `visit` with the columns of each row, in the order in which they were sent. `selection` must be the one that was
+    /// read. Stops with `None` if `visit` returns that.
+    pub(crate) fn for_each(
+        &self,
+        selection: &Selection,
+        mut visit: impl FnMut(&[u32]) -> Option<()>,
+    ) -> Option<()> {
+        self.layout.each_sequence(selection, &vec![true; self.values.len()], |_, columns| visit(columns))
+    }
+}
+
 impl FieldTable {
     /// Reads the layout from a page with `rows` rows; `None` if the page has no such table.
     pub(crate) fn read(
@@ -90,8 +109,24 @@ impl FieldTable {
         if let Some(Scalar::Text(path)) = self.paths.get(column) { path } else { "" }
     }
 
-    fn code(&self, column: usize) -> u8 {
+    pub(crate) fn code(&self, column: usize) -> u8 {
         self.codes[column] as u8
+    }
+
+    pub(crate) fn column_count(&self) -> usize {
+        self.codes.len()
+    }
+
+    pub(crate) fn shape_count(&self) -> usize {
+        self.shape_count
+    }
+
+    /// Returns the top-level group with the key `key`.
+    pub(crate) fn root(&self, key: &str) -> Option<AttributeColumn> {
+        let is_root = |column: &usize| {
+            self.code(*column) == GROUP && self.group(*column).is_none() && self.path(*column) == key
+        };
+        (0..self.codes.len()).find(is_root).map(|column| self.describe(column))
     }
 
     /// Returns the column of the map that has `column` as a member.
@@ -108,13 +143,12 @@ impl FieldTable {
     /// Returns the columns whose path satisfies `matches`.
     pub(crate) fn columns(&self, matches: impl Fn(&str) -> bool) -> Vec<AttributeColumn> {
         let indices = (0..self.codes.len()).filter(|index| matches(self.path(*index)));
-        let describe = |index| AttributeColumn {
-            path: self.path(index).into(),
-            index,
-            code: self.code(index),
-            is_nested: self.group(index).is_some(),
-        };
-        indices.map(describe).collect()
+        indices.map(|index| self.describe(index)).collect()
+    }
+
+    fn describe(&self, index: usize) -> AttributeColumn {
+        let is_nested = self.group(index).is_some();
+        AttributeColumn { path: self.path(index).into(), index, code: self.code(index), is_nested }
     }
 
     fn part<'t>(&self, page: &mut Table<'t>, index: usize) -> Result<Reader<'t>, FormatError> {
@@ -182,6 +216,24 @@ impl FieldTable {
                 Some(layout.columns[column].code).filter(|code| *code != GROUP).unwrap_or(values::EMPTY);
             read_whole(values[column].clone(), selected, |reader| values::decode(reader, code, selected))
         })
+    }
+
+    /// Decodes all columns of the selected rows.
+    pub(crate) fn rows(&self, page: &mut Table<'_>, selection: &Selection) -> Result<FieldRows, FormatError> {
+        let all = vec![true; self.codes.len()];
+        let Projected { layout, values: readers } = self.project(page, &all)?;
+        let mut values = Vec::with_capacity(readers.len());
+        for ((column, mut reader), selected) in
+            layout.columns.iter().zip(readers).zip(layout.selected_values(selection, &all))
+        {
+            let count = reader.check_count(selected.count() as u64)?;
+            values.push(if selected.is_empty() || matches!(column.code, GROUP | values::EMPTY) {
+                Vector::nulls(selected.len())
+            } else {
+                gather::vector(&mut reader, column.code, Positions { count, rows: &selected.rows() })?
+            });
+        }
+        Ok(FieldRows { layout, values })
     }
 
     /// Decodes all attributes of the selected rows into `heap`. Each top-level group becomes one value.

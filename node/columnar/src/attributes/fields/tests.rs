@@ -12,14 +12,15 @@ fn map_of_ids(ids: std::ops::Range<usize>) -> AnyValue {
 /// Encodes a page that has only the field table of `rows`.
 fn encode_table(rows: &[Attributes]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let writer = FieldTableWriter::new(Shapes::from_iter(rows));
+    let writer = FieldTableWriter::flattened(Shapes::from_iter(rows));
     table::write(&mut bytes, Effort::Smallest, |page| writer.encode(page, Blocks::ATTRIBUTES));
     bytes
 }
 
 #[test]
 fn maps_with_ids_as_keys_get_a_bounded_number_of_columns() {
-    let column_count = |rows: &[Attributes]| FieldTableWriter::new(Shapes::from_iter(rows)).columns.len();
+    let column_count =
+        |rows: &[Attributes]| FieldTableWriter::flattened(Shapes::from_iter(rows)).columns.len();
     let row = |key: String, first: usize| Attributes::from_iter([(key, map_of_ids(first..first + 50))]);
     let of_one_key = Vec::from_iter((0..1000).map(|index| row("scores".into(), 50 * index)));
     assert!((GROUP_MEMBERS_MAX..2 * GROUP_MEMBERS_MAX).contains(&column_count(&of_one_key)));
@@ -32,7 +33,7 @@ fn maps_with_ids_as_keys_get_a_bounded_number_of_columns() {
 fn maps_with_a_few_of_many_optional_keys_all_get_columns() {
     let row = |first: usize| Attributes::from_iter([("event", map_of_ids(first..first + 3))]);
     let rows = Vec::from_iter((0..4000).map(|index| row(3 * index)));
-    let columns = FieldTableWriter::new(Shapes::from_iter(&rows)).columns;
+    let columns = FieldTableWriter::flattened(Shapes::from_iter(&rows)).columns;
     assert!(columns.iter().all(|column| column.code != values::MAP));
 }
 

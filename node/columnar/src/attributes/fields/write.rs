@@ -29,21 +29,26 @@ pub(crate) struct FieldTableWriter<'a> {
 }
 
 impl<'a> FieldTableWriter<'a> {
-    pub(crate) fn new(attributes: Shapes<'a>) -> Self {
-        let flattened = attributes.flatten();
+    /// Gives the members of maps their own columns.
+    pub(crate) fn flattened(attributes: Shapes<'a>) -> Self {
+        FieldTableWriter::new(attributes.flatten())
+    }
+
+    /// Takes the columns of `table` as they are.
+    pub(crate) fn new(table: Shapes<'a>) -> Self {
         let mut sequences = Vec::new();
         let mut shape_of_node = HashMap::default();
-        let mut rows = Vec::with_capacity(flattened.rows().len());
-        for node in flattened.rows() {
+        let mut rows = Vec::with_capacity(table.rows().len());
+        for node in table.rows() {
             rows.push(*shape_of_node.entry(*node).or_insert_with(|| {
-                sequences.push(flattened.sequence(*node));
+                sequences.push(table.sequence(*node));
                 sequences.len() as u32 - 1
             }));
         }
 
-        let positions = column_positions(&sequences, flattened.columns.len());
+        let positions = column_positions(&sequences, table.columns.len());
         sequences.iter_mut().flatten().for_each(|column| *column = positions[*column as usize]);
-        let mut columns = Vec::from_iter(positions.iter().zip(flattened.columns));
+        let mut columns = Vec::from_iter(positions.iter().zip(table.columns));
         columns.sort_unstable_by_key(|(position, _)| **position);
         let mut columns = Vec::from_iter(columns.into_iter().map(|(_, column)| column));
         for column in &mut columns {

@@ -119,7 +119,7 @@ fn scan_source(
 ) -> Result<Vec<(Minute, Fingerprint)>, ScanError> {
     let scope = context.scope(&(0..u64::MAX));
     let request = ScanRequest {
-        projection: Projection { body: false, fields: false, attributes: Some(&|_| false), events: false },
+        projection: Projection::KEYS,
         deduplication: Deduplication::Off,
         ..ScanRequest::new(signal, &scope, &Predicate::True)
     };

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_columnar::scan::{
-    ColumnBatch, FormatError, LineFormat, Scalar, ScanError, TextVectorBuilder, Vector,
-};
+use oteld_columnar::scan::{ColumnBatch, FormatError, Scalar, ScanError, TextVectorBuilder, Vector};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::template::Template;
 use oteld_query_foundation::text::scalar_text;
@@ -254,12 +252,12 @@ impl<'a> Frame<'a, '_> {
         outputs: &Demand<'a>,
         is_needed: &mut [bool],
     ) -> Result<(), ScanError> {
-        if self.lines.is_some() || !parser.reads_fields_of(LineFormat::Logfmt) {
+        if self.lines.is_some() || !parser.reads_fields() {
             return Ok(());
         }
-        let of_lines = self.batch.body_fields()?.map(|fields| parser.run_on_fields(&fields, &outputs.labels));
-        let of_maps = self.batch.map_bodies()?.map(|maps| parser.run_on_maps(&maps, &outputs.labels));
-        for stored in of_lines.transpose()?.into_iter().chain(of_maps.transpose()?.flatten()) {
+        let formats = self.batch.body_fields()?.into_iter();
+        let results = formats.filter_map(|bodies| parser.run_on_fields(&bodies, &outputs.labels).transpose());
+        for stored in results.collect::<Result<Vec<_>, _>>()? {
             combine(is_needed, &stored.is_parsed, |is_needed, is_parsed| is_needed & !is_parsed);
             self.add_labels(outputs, stored.labels)?;
         }

@@ -5,7 +5,9 @@
 use std::cmp::Reverse;
 
 use oteld_columnar::model::{AnyValue, value_text};
-use oteld_columnar::scan::{ColumnBatch, FormatError, MapBodies, Scalar, SubstringFilter, Vector};
+use oteld_columnar::scan::{
+    BodyFields, BodyFormat, ColumnBatch, FormatError, Scalar, SubstringFilter, Vector,
+};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::regexp::{self, Regex};
 use oteld_query_foundation::vectorized::{SCANNED_COLUMNS_MAX, combine};
@@ -37,7 +39,8 @@ impl MapSearch {
         let mut candidates = vec![true; batch.len()];
         for search in &self.0 {
             let remaining = batch.subset(&candidates);
-            let Some(maps) = remaining.map_bodies()?.filter(|_| !remaining.is_empty()) else { break };
+            let maps = remaining.body_fields()?.into_iter().find(|bodies| bodies.format() == BodyFormat::Map);
+            let Some(maps) = maps.filter(|_| !remaining.is_empty()) else { break };
             let Some(found) = search.find(&maps)? else { break };
             let tested = candidates.iter_mut().filter(|is_candidate| **is_candidate);
             tested.zip(found).for_each(|(is_candidate, is_found)| *is_candidate = is_found);
@@ -58,15 +61,14 @@ impl WordSearch {
     }
 
     /// Returns whether each row may have a word. Returns `None` if a row repeats a key, or if the columns are too many.
-    fn find(&self, maps: &MapBodies<'_, '_>) -> Result<Option<Vec<bool>>, FormatError> {
+    fn find(&self, maps: &BodyFields<'_, '_>) -> Result<Option<Vec<bool>>, FormatError> {
         let mut columns = maps.columns(|_| true);
         if columns.len() > SCANNED_COLUMNS_MAX {
             return Ok(None);
         }
-        let is_in_key =
-            |column: &mut _| maps.keys(column).last().is_some_and(|key| self.is_in(Scalar::Text(key)));
+        let is_in_key = |column: &mut _| self.is_in(Scalar::Text(maps.key(column)));
         let mut found = maps.have_any(&Vec::from_iter(columns.extract_if(.., is_in_key)))?;
-        combine(&mut found, &maps.are_groups()?, |is_found, is_group| is_found | !is_group);
+        combine(&mut found, &maps.rows()?, |is_found, is_group| is_found | !is_group);
 
         columns.retain(|column| !column.is_group() && (self.may_be_in_number || !column.is_numeric()));
         for column in &columns {

@@ -22,7 +22,6 @@ mod map_search;
 mod predicate;
 mod projection;
 mod stored_fields;
-mod stored_maps;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -1,53 +1,24 @@
-//! Runs `json` and `logfmt` on the lines that a page stores as fields, without reassembling them (ADR 51).
+//! Runs `json` and `logfmt` on the bodies that a page stores as columns, without printing their lines (ADR 78, ADR 82).
 //!
-//! The parser runs once per skeleton, with a marker in each hole. A label that gets a marker has the values of that field.
+//! The parser runs once per column that it may read, on a *probe*: a line with only that path, and a marker as its value. A
+//! label that gets the marker has the values of the column.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
-use oteld_columnar::scan::{BodyFields, FormatError, LineFormat, Scalar, Skeleton, Vector};
+use oteld_columnar::model::leads_to;
+use oteld_columnar::scan::{AttributeColumn, BodyFields, BodyFormat, FormatError, Scalar, Vector};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::text::scalar_text;
-use oteld_query_foundation::vectorized::text_vector;
+use oteld_query_foundation::vectorized::{SCANNED_COLUMNS_MAX, combine, text_vector};
 
+use super::super::view::may_become;
 use super::batch_stages::VectorSink;
+use super::json::Step;
 use super::json_scanner::unescape;
 use super::parser::Parser;
 
-/// A marker is this prefix, the number of a field, and [`ESCAPE`]. It starts with a digit, so that it is valid without quotes.
-const MARKER: &str = "0\u{e000}";
-/// Shows whether the parser resolves the escapes of a value.
-const ESCAPE: &str = "\\/";
-
-/// The origin of a label in the rows of one skeleton.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Source<'a> {
-    Constant(Option<&'a str>),
-    Field {
-        field: u8,
-        has_escapes: bool,
-    },
-    /// The value contains fields, as the source text of a JSON array does.
-    Composite,
-}
-
-impl<'a> Source<'a> {
-    fn of(value: Option<Scalar<'a>>, skeleton: &Skeleton) -> Self {
-        let Some(Scalar::Text(text)) = value else { return Source::Constant(None) };
-        let field = || {
-            let marker = text.strip_prefix(MARKER)?.strip_suffix('/')?;
-            let number = marker.strip_suffix('\\');
-            let field =
-                number.unwrap_or(marker).parse().ok().filter(|field| skeleton.fields.contains(field))?;
-            Some(Source::Field { field, has_escapes: number.is_none() })
-        };
-        if text.contains(MARKER) {
-            field().unwrap_or(Source::Composite)
-        } else {
-            Source::Constant(Some(text))
-        }
-    }
-}
+/// It starts with a digit, so that it is valid without quotes.
+const MARKER: Scalar<'_> = Scalar::Text("0marker");
 
 /// The labels of the rows that need no parsing.
 pub(super) struct StoredLabels {
@@ -57,82 +28,156 @@ pub(super) struct StoredLabels {
 }
 
 impl Parser {
-    /// Returns whether the result for a line of `format` depends on its values only by extracting them.
-    pub(super) fn reads_fields_of(&self, format: LineFormat) -> bool {
-        match self {
-            // It fails at the first byte of a logfmt line.
-            Parser::Json(_) => true,
-            Parser::Logfmt { .. } => format == LineFormat::Logfmt,
-            _ => false,
-        }
+    /// Returns whether [`Parser::run_on_fields`] can have a result.
+    pub(super) fn reads_fields(&self) -> bool {
+        matches!(self, Parser::Json(_) | Parser::Logfmt { .. })
     }
 
-    /// Extracts the labels `names` from the fields of a batch.
+    /// Extracts the labels `names` from the bodies of one format, except those in which a label can come from a map that is
+    /// stored whole. Returns `None` if a label can come from a repeated key or from too many columns.
     pub(super) fn run_on_fields(
         &self,
-        fields: &BodyFields<'_>,
+        bodies: &BodyFields<'_, '_>,
         names: &BTreeSet<&str>,
-    ) -> Result<StoredLabels, FormatError> {
-        // Index 0 stands for the rows without a skeleton.
-        let skeletons = fields.skeletons();
-        let ids = fields.skeleton_ids();
-        let mut is_parsed = vec![false; 1 + skeletons.len()];
-        ids.iter().for_each(|id| is_parsed[*id as usize] = *id != 0);
-        let mut sink = VectorSink::new(names, is_parsed.len());
-        for (id, skeleton) in (1..).zip(skeletons) {
-            is_parsed[id] &= self.reads_fields_of(skeleton.format);
-            if is_parsed[id] {
-                sink.row = id;
-                self.run(&with_markers(skeleton), &mut sink);
+    ) -> Result<Option<StoredLabels>, FormatError> {
+        let Some(mut columns) = self.readable_columns(bodies, names) else { return Ok(None) };
+        let mut is_parsed = bodies.rows()?;
+        if columns.len() > SCANNED_COLUMNS_MAX || !is_parsed.contains(&true) {
+            return Ok(None);
+        }
+        columns.sort_by(|a, b| a.path.cmp(&b.path));
+        for of_path in columns.chunk_by(|a, b| a.path == b.path) {
+            cancellation_point();
+            // Which of equal keys counts depends on the format and on the parser.
+            if bodies.repeat(of_path)? {
+                return Ok(None);
             }
         }
+        columns.retain(|column| !column.is_unset());
+        let arrays = self.take_arrays(&mut columns);
+        let opaque = Vec::from_iter(columns.extract_if(.., |column| column.is_array() || column.is_map()));
+        combine(&mut is_parsed, &bodies.have_any(&opaque)?, |is_parsed, is_opaque| is_parsed & !is_opaque);
 
-        let extracted = sink.finish();
-        let sources = Vec::from_iter(extracted.iter().map(|values| {
-            let sources = (1..).zip(skeletons).map(|(id, skeleton)| Source::of(values.get(id), skeleton));
-            Vec::from_iter([Source::Constant(None)].into_iter().chain(sources))
-        }));
-        for (id, is_parsed) in is_parsed.iter_mut().enumerate() {
-            *is_parsed &= sources.iter().all(|sources| sources[id] != Source::Composite);
+        // The first row of the sink has the labels of a body that lacks all these columns.
+        let mut sink = VectorSink::new(names, 1 + columns.len());
+        self.run(bodies.empty_line(), &mut sink);
+        for (row, column) in (1..).zip(&columns) {
+            sink.row = row;
+            self.run(&bodies.line_with(column, MARKER), &mut sink);
         }
-        let label = |mut sources: Vec<Source<'_>>| {
-            let unparsed = sources.iter_mut().zip(&is_parsed).filter(|(_, is_parsed)| !**is_parsed);
-            unparsed.for_each(|(source, _)| *source = Source::Constant(None));
-            label(fields, &sources, &ids)
-        };
-        let labels = sources.into_iter().map(label).collect::<Result<_, _>>()?;
-        Ok(StoredLabels { is_parsed: ids.iter().map(|id| is_parsed[*id as usize]).collect(), labels })
+        let nulls = vec![Vector::nulls(is_parsed.len()); names.len()];
+        let Some(of_arrays) = self.run_on_arrays(bodies, &arrays, names, nulls)? else { return Ok(None) };
+
+        let mut labels = Vec::with_capacity(names.len());
+        for (probed, of_arrays) in sink.finish().into_iter().zip(of_arrays) {
+            let sources = (1..).zip(&columns).filter(|(row, _)| probed.get(*row) == Some(MARKER));
+            let sources = Vec::from_iter(sources.map(|(_, column)| column.clone()));
+            let Some(mut values) = self.read_label(bodies, &sources, of_arrays)? else { return Ok(None) };
+            values.retain(&is_parsed);
+            labels.push(with_default(values.scatter(&is_parsed), probed.get(0), &is_parsed));
+        }
+        Ok(Some(StoredLabels { is_parsed, labels }))
+    }
+
+    /// Returns at least the columns that the parser reads for `names`, and their groups. Returns `None` if it needs the lines.
+    fn readable_columns(
+        &self,
+        bodies: &BodyFields<'_, '_>,
+        names: &BTreeSet<&str>,
+    ) -> Option<Vec<AttributeColumn>> {
+        // An empty first key is no part of a label's name.
+        let is_named = |path: &str| path.starts_with('.') || names.iter().any(|name| may_become(path, name));
+        Some(match (self, bodies.format()) {
+            // It fails at the first byte.
+            (Parser::Json(_), BodyFormat::Logfmt) => Vec::new(),
+            (Parser::Json(fields), _) if fields.is_empty() => bodies.columns(is_named),
+            (Parser::Json(fields), _) => {
+                let targets = Vec::from_iter(fields.iter().map(|(_, steps)| leading_keys(steps).join(".")));
+                bodies.columns(|path| targets.iter().any(|target| leads_to(path, target)))
+            }
+            (Parser::Logfmt { fields, .. }, BodyFormat::Logfmt) if fields.is_empty() => {
+                bodies.columns(is_named)
+            }
+            (Parser::Logfmt { fields, .. }, BodyFormat::Logfmt) => {
+                bodies.columns(|path| fields.iter().any(|(_, key)| key == path))
+            }
+            _ => return None,
+        })
+    }
+
+    /// Removes the arrays that need no line from `columns`, and returns those that the parser reads.
+    fn take_arrays(&self, columns: &mut Vec<AttributeColumn>) -> Vec<AttributeColumn> {
+        let Parser::Json(fields) = self else { return Vec::new() };
+        // If several expressions set one label, the result depends on which of their values a row has.
+        if BTreeSet::from_iter(fields.iter().map(|(label, _)| label)).len() < fields.len() {
+            return Vec::new();
+        }
+        let arrays = Vec::from_iter(columns.extract_if(.., |column| column.is_array()));
+        // Without expressions, the parser skips arrays.
+        if fields.is_empty() { Vec::new() } else { arrays }
+    }
+
+    /// Adds to `labels` the non-empty values that they get from the columns `arrays`. Parses a line with only the array.
+    fn run_on_arrays(
+        &self,
+        bodies: &BodyFields<'_, '_>,
+        arrays: &[AttributeColumn],
+        names: &BTreeSet<&str>,
+        mut labels: Vec<Vector>,
+    ) -> Result<Option<Vec<Vector>>, FormatError> {
+        for column in arrays {
+            let Some(values) = bodies.values(std::slice::from_ref(column))? else { return Ok(None) };
+            let mut sink = VectorSink::new(names, values.code_count());
+            for code in 0..values.code_count() {
+                let Some(array) = values.decode(code as u32) else { continue };
+                sink.row = code;
+                self.run(&bodies.line_with(column, array), &mut sink);
+            }
+            let parsed = sink.finish().into_iter().map(|label| without_empty(label).gather(values.codes()));
+            labels =
+                labels.into_iter().zip(parsed).map(|(earlier, parsed)| earlier.coalesce(parsed)).collect();
+        }
+        Ok(Some(labels))
+    }
+
+    /// Adds to `label` the values of the columns `sources`. Returns `None` if one is a group, or if a row has several.
+    fn read_label(
+        &self,
+        bodies: &BodyFields<'_, '_>,
+        sources: &[AttributeColumn],
+        mut label: Vector,
+    ) -> Result<Option<Vector>, FormatError> {
+        if sources.len() > 1 && bodies.repeat(sources)? {
+            return Ok(None);
+        }
+        for source in sources {
+            cancellation_point();
+            let Some(mut values) = bodies.values(std::slice::from_ref(source))? else { return Ok(None) };
+            if bodies.has_escapes(source) && values.any_text_contains(b'\\') {
+                let texts = values.map_codes(|value| value.map(|_| unescape(&scalar_text(value))));
+                values = text_vector(texts.into_iter()).gather(values.codes());
+            }
+            label = values.coalesce(label);
+        }
+        let skips_empty = matches!(self, Parser::Logfmt { keep_empty: false, .. });
+        Ok(Some(if skips_empty { without_empty(label) } else { label }))
     }
 }
 
-fn with_markers(skeleton: &Skeleton) -> String {
-    let mut line = skeleton.literals[0].clone();
-    for (field, literal) in skeleton.fields.iter().zip(&skeleton.literals[1..]) {
-        write!(line, "{MARKER}{field}{ESCAPE}{literal}").expect("writing to a String cannot fail");
-    }
-    line
+/// Returns the keys of a JSON expression before its first index.
+fn leading_keys(steps: &[Step]) -> Vec<&str> {
+    steps.iter().map_while(|step| if let Step::Key(key) = step { Some(key.as_str()) } else { None }).collect()
 }
 
-/// Assembles a label from its source in each skeleton, given the skeleton id of each row.
-fn label(fields: &BodyFields<'_>, sources: &[Source<'_>], ids: &[u32]) -> Result<Vector, FormatError> {
-    let constants =
-        sources.iter().map(|source| if let Source::Constant(text) = source { *text } else { None });
-    let mut label = text_vector(constants).gather(ids);
-    for source in BTreeSet::from_iter(sources) {
-        cancellation_point();
-        let Source::Field { field, has_escapes } = *source else { continue };
-        let mut values = fields.values(field)?;
-        let mut skeletons = fields.skeletons().iter().zip(&sources[1..]);
-        if skeletons.any(|(skeleton, other)| other != source && skeleton.fields.contains(&field)) {
-            let is_source = Vec::from_iter(ids.iter().map(|id| sources[*id as usize] == *source));
-            values.retain(&is_source);
-            values = values.scatter(&is_source);
-        }
-        if has_escapes && values.any_text_contains(b'\\') {
-            let texts = values.map_codes(|value| value.map(|_| unescape(&scalar_text(value))));
-            values = text_vector(texts.into_iter()).gather(values.codes());
-        }
-        label = label.coalesce(values);
+fn without_empty(values: Vector) -> Vector {
+    if values.lacks_empty_values() { values } else { values.null_if(|value| value == Scalar::Text("")) }
+}
+
+/// Fills the nulls of `values` with `default`, in the rows at which `mask` is true.
+fn with_default(values: Vector, default: Option<Scalar<'_>>, mask: &[bool]) -> Vector {
+    if default.is_none() {
+        return values;
     }
-    Ok(label)
+    let text = scalar_text(default);
+    values.coalesce(text_vector(mask.iter().map(|is_set| is_set.then_some(&*text))))
 }

@@ -32,11 +32,24 @@ const GRAMMAR: &[(&str, &str)] = &[
         "logfmt",
         r#"n=$number d=$decimal a="$string"; a=$bare c=$bare a="$string"; c="$string" n=$number $word"#,
     ),
+    // Lines without repeated keys, whose optional members come in any order and spelling.
+    ("value", r#""$string"; $number; 1.10; true; null; []; [1,"$string"]; [{"b":$number}]"#),
+    ("object", r#"{}; {"b":$value}; { "x": $value, "b": $value }; {"":$value}"#),
+    ("withn", r#""n":$number; "n": "$number"; "n" :$value; "N":1"#),
+    ("witha", r#""a":"$string"; "a": $value; "a":$object; "":{"a":$value}"#),
+    ("withc", r#""c":$value; "c":$object; "d":$decimal; "c-b":$value"#),
+    ("optionaljson", "{$withn,$witha,$withc}; {$withc, $withn}; {$witha, $withc, $withn }"),
+    ("pairvalue", r#"$bare; $bare; "$string""#),
+    (
+        "optionallogfmt",
+        "n=$pairvalue a=$pairvalue; a=$pairvalue  d=$decimal c=$pairvalue; c.b=$pairvalue n=$number",
+    ),
     ("label", "a; a; n; d; c; a_b; c_b; __error__"),
     (
         "parser",
         r#"| json; | json; | logfmt; | logfmt; | json | logfmt; | logfmt | json; | logfmt --strict;
-        | logfmt --keep-empty; | logfmt c="a", n; | json a="c", n="c[1]", d="c.b"; | unpack | logfmt"#,
+        | logfmt --keep-empty; | logfmt c="a", n; | json a="c", n="c[1]", d="c.b"; | unpack | logfmt;
+        | json n, c="a.b", d="c[0].b"; | json a="n", a="c"; | logfmt --keep-empty a="c.b", d"#,
     ),
     ("filter", r#"| n >= 404; | d < 1; | a="x"; | $label!=""; | c=~"1.*"; "#),
     (
@@ -153,8 +166,17 @@ async fn words_and_phrases_are_counted_without_reading_a_page() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parsers_equal_the_model() {
-    let random = &Random::from_seed(3);
-    let (rows, store) = dataset(random, &["$json", "$logfmt", "$json|$logfmt|$text"]).await;
+    check_parsers(&Random::from_seed(3), &["$json", "$logfmt", "$json|$logfmt|$text"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parsers_of_lines_with_optional_keys_equal_the_model() {
+    let formats = ["$optionaljson", "$optionallogfmt", "$optionaljson|$optionallogfmt\n|$text"];
+    check_parsers(&Random::from_seed(5), &formats).await;
+}
+
+async fn check_parsers(random: &Random, formats: &[&str]) {
+    let (rows, store) = dataset(random, formats).await;
     let budget = ScanBudget::unlimited();
     let mut non_empty = 0;
     for _ in 0..200 {

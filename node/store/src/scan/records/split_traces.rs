@@ -136,7 +136,7 @@ pub(crate) fn read_traces(
         let mut memory = sources.budget.reservation();
         let mut spans = gather(sources, &mut now, projection, &mut memory)?;
         // Only complete rows can decide between two versions of a span.
-        if spans.has_duplicates && (projection.attributes.is_some() || !projection.events) {
+        if spans.has_duplicates && !projection.has_whole_spans() {
             drop(spans);
             spans = gather(sources, &mut now, &Projection::ALL, &mut memory)?;
         }
@@ -168,7 +168,7 @@ fn gather(
     let mut segments = sources.segments.clone();
     segments.retain(|segment| windows.iter().any(|windows| windows.contains(segment)));
     // Few pages are left after pruning that lack the traces, so testing their ids first would only add a round trip.
-    let is_whole = projection.attributes.is_none() && projection.events;
+    let is_whole = projection.has_whole_spans();
     let prefetcher =
         PagePrefetcher::expecting(if is_whole { &[ColumnRole::All] } else { ColumnRole::SPAN_TRACE_ID });
     batches::scan_with(sources, &segments, &request, prefetcher, &mut |mut batch| {

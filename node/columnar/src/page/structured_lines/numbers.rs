@@ -8,13 +8,12 @@ const WHOLE_DIGITS_MAX: usize = 9;
 const FRACTION_DIGITS: usize = 6;
 const FRACTION_SCALE: u64 = 10_u64.pow(FRACTION_DIGITS as u32);
 
-/// Returns the values of a field as integers or doubles if all of them allow it, and otherwise as strings.
-pub(super) fn typed<'a>(values: &[&'a str]) -> Vec<Scalar<'a>> {
+/// Converts the strings of a column to integers or to doubles; `None` unless all of them allow it.
+pub(super) fn typed(texts: &[Scalar<'_>]) -> Option<Vec<Scalar<'static>>> {
     let all = |parse: fn(&str) -> Option<Scalar<'static>>| {
-        values.iter().map(|text| parse(text)).collect::<Option<Vec<_>>>()
+        texts.iter().map(|text| parse(&text.text())).collect::<Option<Vec<_>>>()
     };
-    let numbers = all(integer).or_else(|| all(decimal));
-    numbers.unwrap_or_else(|| values.iter().copied().map(Scalar::Text).collect())
+    all(integer).or_else(|| all(decimal))
 }
 
 /// Returns whether `text` has a sign and digits as the shortest form of a number would.
@@ -51,7 +50,7 @@ pub(super) fn len_max(value: Scalar<'_>) -> usize {
     }
 }
 
-/// Appends the text of a result of [`typed`]. This is several times faster than [`Scalar::text`].
+/// Appends a string, or the text of a result of [`typed`]. This is several times faster than [`Scalar::text`].
 #[inline]
 pub(super) fn write(value: Scalar<'_>, out: &mut Vec<u8>) {
     let mut buffer = itoa::Buffer::new();
@@ -84,11 +83,11 @@ mod tests {
         fn typed_values_give_back_their_text(
             texts in prop::collection::vec("[-+]?(0|[0-9]{1,10}|[0-9]{17,20})([.e][0-9]{0,7}|\\.0{1,6}1)?", 1..3),
         ) {
-            let texts = Vec::from_iter(texts.iter().map(String::as_str));
-            for (value, text) in typed(&texts).into_iter().zip(&texts) {
+            let strings = Vec::from_iter(texts.iter().map(|text| Scalar::Text(text)));
+            for (value, text) in typed(&strings).unwrap_or(strings).into_iter().zip(&texts) {
                 let mut written = Vec::new();
                 write(value, &mut written);
-                prop_assert_eq!((&written[..], &*value.text()), (text.as_bytes(), *text));
+                prop_assert_eq!((&written[..], &*value.text()), (text.as_bytes(), &**text));
                 prop_assert!(written.len() <= len_max(value));
             }
         }
@@ -96,8 +95,9 @@ mod tests {
 
     #[test]
     fn regular_numbers_are_typed() {
-        assert_eq!(typed(&["200", "-1"]), [Scalar::Int(200), Scalar::Int(-1)]);
-        assert_eq!(typed(&["12", "0.05"]), [Scalar::Double(12.0), Scalar::Double(0.05)]);
-        assert_eq!(typed(&["12", "1.10"]), [Scalar::Text("12"), Scalar::Text("1.10")]);
+        let typed = |texts: [&str; 2]| typed(&texts.map(Scalar::Text));
+        assert_eq!(typed(["200", "-1"]).unwrap(), [Scalar::Int(200), Scalar::Int(-1)]);
+        assert_eq!(typed(["12", "0.05"]).unwrap(), [Scalar::Double(12.0), Scalar::Double(0.05)]);
+        assert_eq!(typed(["12", "1.10"]), None);
     }
 }
