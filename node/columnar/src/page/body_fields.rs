@@ -28,6 +28,13 @@ pub struct BodyFields<'b, 'a> {
 }
 
 impl<'a> ColumnBatch<'a> {
+    /// Returns false if the batch has no rows or no [`ColumnBatch::body_fields`]. It reads no column.
+    pub fn has_body_fields(&self) -> Result<bool, FormatError> {
+        let layouts = [Blocks::BODIES, Blocks::LINES].map(|blocks| blocks.column(0));
+        Ok(!self.is_empty()
+            && self.page().table(|page| Ok(layouts.into_iter().any(|layout| page.has(layout))))?)
+    }
+
     /// Returns the bodies that the page stores as columns, once for each format that it has.
     ///
     /// # Errors

@@ -98,7 +98,7 @@ impl Regex {
     }
 
     /// Returns whether a search of `text` needs no chunks, which are several times slower.
-    pub(crate) fn searches_at_once(&self, text: &str) -> bool {
+    pub fn searches_at_once(&self, text: &str) -> bool {
         text.len() <= self.chunk_bytes
     }
 

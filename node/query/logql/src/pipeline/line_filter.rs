@@ -12,8 +12,8 @@ use regex_syntax::hir::{Hir, HirKind};
 
 use super::super::ast::{LineFilter, LineOp};
 use super::super::matcher;
+use super::field_search::FieldSearch;
 use super::ip::IpRange;
-use super::map_search::MapSearch;
 use super::pattern::LinePattern;
 
 /// A line filter with its expressions compiled.
@@ -22,8 +22,8 @@ pub(super) struct CompiledLine {
     values: Vec<LineValue>,
     /// For each value, a substring of every line that matches it.
     needles: Vec<Option<Finder<'static>>>,
-    /// Compiled for the first page with bodies that are not strings.
-    map_search: OnceLock<MapSearch>,
+    /// Compiled for the first page with structured bodies.
+    field_search: OnceLock<FieldSearch>,
 }
 
 enum LineValue {
@@ -47,25 +47,37 @@ impl CompiledLine {
         });
         let values: Vec<LineValue> = values.collect::<Result<_, QueryError>>()?;
         let needles = values.iter().map(LineValue::needle).collect();
-        Ok(CompiledLine { negative, values, needles, map_search: OnceLock::new() })
+        Ok(CompiledLine { negative, values, needles, field_search: OnceLock::new() })
     }
 
     pub(super) fn matches(&self, line: &str) -> bool {
-        self.values.iter().any(|value| value.matches(line)) != self.negative
+        self.has_any_value(line) != self.negative
+    }
+
+    fn has_any_value(&self, text: &str) -> bool {
+        self.values.iter().any(|value| value.matches(text))
     }
 
     /// Returns whether each stored body passes.
     pub(super) fn evaluate(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
-        if let Some(passes) = self.search(batch)? {
-            return Ok(passes);
+        if !batch.has_body_fields()? {
+            return self.evaluate_lines(batch);
         }
-        let candidates =
-            self.map_search.get_or_init(|| MapSearch::new(&self.any_value())).candidates(batch)?;
-        let results = batch.subset(&candidates).bodies()?.map(|line| self.matches(&scalar_text(line)));
-        let mut passes = vec![self.negative; batch.len()];
-        let tested = passes.iter_mut().zip(&candidates).filter(|(_, is_candidate)| **is_candidate);
-        tested.zip(results).for_each(|((passes, _), result)| *passes = result);
-        Ok(passes)
+        let search = self.field_search.get_or_init(|| FieldSearch::new(&self.any_value()));
+        let results = search.run(batch, &|text| self.has_any_value(text))?;
+        let undecided = batch.subset(&Vec::from_iter(results.iter().map(Option::is_none)));
+        let mut of_lines = self.evaluate_lines(&undecided)?.into_iter();
+        let passes = |result: Option<bool>| {
+            result.map(|is_match| is_match != self.negative).or_else(|| of_lines.next())
+        };
+        Ok(results.into_iter().filter_map(passes).collect())
+    }
+
+    fn evaluate_lines(&self, batch: &ColumnBatch<'_>) -> Result<Vec<bool>, FormatError> {
+        match self.search(batch)? {
+            Some(passes) => Ok(passes),
+            None => Ok(batch.bodies()?.map(|line| self.matches(&scalar_text(line)))),
+        }
     }
 
     fn any_value(&self) -> SubstringFilter {

@@ -18,7 +18,7 @@ mod unwrap;
 mod batch_plan;
 mod batch_stages;
 mod frame;
-mod map_search;
+mod field_search;
 mod predicate;
 mod projection;
 mod stored_fields;

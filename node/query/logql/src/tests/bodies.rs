@@ -130,7 +130,9 @@ fn line_filter(random: &Random, rows: &[LogRow]) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn line_filters_equal_the_model() {
     let random = &Random::from_seed(1);
-    let formats = ["$text", "$text * $text", "$json|$logfmt|$text", "*7 $token *", "$text"];
+    let structured =
+        ["$json|$logfmt|$text", "$optionaljson|$optionallogfmt", r#"{"id":"*7", "a": $value}|id=*7 a=$bare"#];
+    let formats = [&["$text", "$text * $text", "*7 $token *"][..], &structured].concat();
     let (rows, store) = dataset(random, &formats).await;
     let budget = ScanBudget::unlimited();
     let mut non_empty = 0;
