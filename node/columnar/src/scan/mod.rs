@@ -104,6 +104,10 @@ pub struct ScanRequest<'a> {
     pub candidates: Option<RowTest<'a>>,
     /// If set, the scan may omit the spans of all other traces.
     pub traces: Option<&'a HashSet<[u8; 16]>>,
+    /// If set, the visitor needs only the spans that start in the range. The scan may omit the others, and may deliver both
+    /// versions of a span that was resent with a start in another [`Window`](crate::model::Window). Its cost for each window
+    /// then does not depend on the others.
+    pub by_start: bool,
 }
 
 impl<'a> ScanRequest<'a> {
@@ -120,6 +124,7 @@ impl<'a> ScanRequest<'a> {
             deduplication,
             candidates: None,
             traces: None,
+            by_start: false,
         }
     }
 }

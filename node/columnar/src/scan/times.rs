@@ -20,9 +20,14 @@ impl Times {
     /// expire by start time.
     pub fn new(signal: Signal, scope: &Range<u64>, floor: u64) -> Self {
         match signal {
-            Signal::Metrics | Signal::Logs => Times { event: scope.start.max(floor)..scope.end, end_min: 0 },
+            Signal::Metrics | Signal::Logs => Times::of_events(scope, floor),
             Signal::Traces => Times { event: floor..scope.end, end_min: scope.start },
         }
+    }
+
+    /// Same as [`Times::new`], but a span must start in the range.
+    pub fn of_events(scope: &Range<u64>, floor: u64) -> Self {
+        Times { event: scope.start.max(floor)..scope.end, end_min: 0 }
     }
 
     /// Returns the event time range and the minimum span end time.

@@ -21,7 +21,7 @@ use super::item::NIL;
 use super::metrics::Intervals;
 use super::projection::SpanProjection;
 use super::series::{Series, any_value, check_size};
-use super::span_scan::{self, Spans};
+use super::span_scan::{self, Needs, Spans};
 
 /// With more intervals than this, the first pass has only one, because it tracks thousands of values.
 const FIRST_PASS_INTERVALS_MAX: u32 = 16;
@@ -100,11 +100,10 @@ pub fn leaf(context: &LeafContext<'_>, request: &CompareRequest) -> Result<Compa
     let step = if values.is_some() { "recount the frequent values" } else { "count the frequent values" };
     budget.profile().describe(|| format!("filter spans | {step} of each attribute"));
     let time = intervals.time_unix_nano();
-    let needs_whole = pass.selection.needs_whole();
-    let inspected =
-        span_scan::scan(context, time, pass.filter, SpanProjection::ALL, needs_whole, &mut |spans| {
-            pass.add(spans).map(|()| Flow::Continue)
-        })?;
+    let needs = if pass.selection.needs_whole() { Needs::WholeTraces } else { Needs::Spans };
+    let inspected = span_scan::scan(context, time, pass.filter, SpanProjection::ALL, needs, &mut |spans| {
+        pass.add(spans).map(|()| Flow::Continue)
+    })?;
     let mut tallies = BTreeMap::new();
     for (subset, counter) in pass.counters {
         cancellation_point();

@@ -20,7 +20,7 @@ use super::group_key;
 use super::names::ValueKind;
 use super::projection::SpanProjection;
 use super::slices::{AggregateSize, MemoryUse};
-use super::span_scan::{self, Spans};
+use super::span_scan::{self, Needs, Spans};
 pub use super::summary::{Exemplar, Histogram, Summary};
 
 /// Consecutive time intervals of equal length. Each is `(start, end]`, as in Prometheus.
@@ -155,7 +155,8 @@ pub fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<Metri
     // Each slice of whole traces would read its own margin, and could cut a trace at a long pause.
     let may_stop = request.is_divisible && !needs_whole && !filter.needs_whole();
     let mut memory_use = MemoryUse::Low;
-    let inspected = span_scan::scan(context, time, &filter, projection, needs_whole, &mut |spans| {
+    let needs = if needs_whole { Needs::WholeTraces } else { Needs::StartingSpans };
+    let inspected = span_scan::scan(context, time, &filter, projection, needs, &mut |spans| {
         aggregator.add(spans, &filter, &buckets)?;
         memory_use = MemoryUse::of(aggregator.size(), context);
         if !may_stop {

@@ -33,18 +33,28 @@ pub(super) struct ScanCounts {
     pub(super) spans: u64,
 }
 
-/// Visits each span in `time` that `filter` selects. Reads whole traces if the filter or the visitor `needs_whole`.
+/// What the visitor of a scan needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Needs {
+    /// The spans that overlap the range.
+    Spans,
+    /// Only those that [start](ScanRequest::by_start) in it.
+    StartingSpans,
+    WholeTraces,
+}
+
+/// Visits each span in `time` that `filter` selects. Reads whole traces if the filter or the visitor needs them.
 pub(super) fn scan(
     context: &LeafContext<'_>,
     time: Range<u64>,
     filter: &Filter,
     projection: SpanProjection,
-    needs_whole: bool,
+    needs: Needs,
     visit: &mut dyn FnMut(Spans<'_, '_>) -> Result<Flow, BatchError>,
 ) -> Result<ScanCounts, QueryError> {
     let mut inspected = ScanCounts::default();
     let profile = context.budget.profile();
-    if needs_whole || filter.needs_whole() {
+    if needs == Needs::WholeTraces || filter.needs_whole() {
         TraceReader::new(context, time, filter, projection).scan_selected(|facts, selected| {
             inspected.traces += 1;
             inspected.spans += facts.spans.len() as u64;
@@ -60,6 +70,7 @@ pub(super) fn scan(
     let predicate = &filter.root.predicate();
     let request = ScanRequest {
         candidates: Some(&|batch| filter.candidates(batch, profile)),
+        by_start: needs == Needs::StartingSpans,
         ..ScanRequest::new(Signal::Traces, scope, predicate)
     };
     projection.scan(context, request, &mut |mut batch| {
@@ -82,7 +93,7 @@ pub fn collect_traces(
 ) -> Result<(), QueryError> {
     let filter = Filter::new(query)?;
     let mut memory = context.budget.reservation();
-    scan(context, time_unix_nano.clone(), &filter, filter.projection.clone(), false, &mut |spans| {
+    scan(context, time_unix_nano.clone(), &filter, filter.projection.clone(), Needs::Spans, &mut |spans| {
         spans.trace_ids()?.into_iter().zip(spans.times()?).for_each(|(id, time)| traces.add(id, time));
         memory.resize(traces.memory_bytes())?;
         Ok(Flow::Continue)

@@ -69,7 +69,11 @@ impl Scan for Pin {
         budget: &ScanBudget,
         visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError> {
-        let mut sources = self.sources(request.signal, request.scope, budget);
+        let mut sources = if request.by_start {
+            self.sources_by_event_time(request.signal, request.scope, budget)
+        } else {
+            self.sources(request.signal, request.scope, budget)
+        };
         if let (Signal::Logs, Some(share)) = (request.signal, &self.log_partition) {
             sources.partition(share.clone());
         }

@@ -14,6 +14,7 @@ use oteld_columnar::scan::{
     ScanMetadata, ScanRequest, ScanScope, read_logs,
 };
 use oteld_env::Random;
+use oteld_env::disk::{Fault, On};
 use oteld_store::Store;
 use oteld_store::segment::PAGE_ROWS_MAX;
 
@@ -254,6 +255,7 @@ fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: boo
         let ids: BTreeSet<_> = expected.iter().map(|row| row.span.trace_id).collect();
 
         let scope = ScanScope { time_unix_nano: range, ..scope() };
+        check_spans_by_start(scan, &scope, all, &budget);
         let order = *pick(random, &ORDERS);
         let request = ScanRequest { order, ..reads::request(Signal::Traces, &scope, &Predicate::True) };
         assert!(sorted(reads::spans(scan, &request, &budget).iter().map(row_bytes)) == sorted(bytes.clone()));
@@ -279,6 +281,70 @@ fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: boo
                 .eq(expected.into_iter().map(summary))
         );
     }
+}
+
+/// A scan by start must deliver the greatest version of each span, and at most the greatest one of each other window.
+fn check_spans_by_start(scan: &dyn Scan, scope: &ScanScope, all: &[SpanRow], budget: &ScanBudget) {
+    let key = |row: &SpanRow| (row.span.trace_id, row.span.span_id, row.span.kind);
+    let mut versions = Vec::from_iter(
+        all.iter().filter(|row| scope.time_unix_nano.contains(&row.span.start_time_unix_nano)),
+    );
+    versions.sort_by_cached_key(|row| value_bytes(*row));
+    let greatest = BTreeMap::from_iter(versions.iter().map(|row| (key(row), row_bytes(*row))));
+    let of_windows =
+        versions.iter().map(|row| ((key(row), Window::of(row.span.start_time_unix_nano)), row_bytes(*row)));
+    let allowed = BTreeSet::from_iter(BTreeMap::from_iter(of_windows).into_values());
+
+    let request = ScanRequest { by_start: true, ..reads::request(Signal::Traces, scope, &Predicate::True) };
+    let delivered = reads::spans(scan, &request, budget);
+    let distinct = BTreeSet::from_iter(delivered.iter().map(row_bytes));
+    assert_eq!(distinct.len(), delivered.len());
+    assert!(distinct.is_subset(&allowed) && greatest.values().all(|row| distinct.contains(row)));
+}
+
+#[tokio::test]
+async fn a_scan_by_start_reads_no_other_window_to_deduplicate_a_memtable() {
+    let mut world = dataset::world(1);
+    let store = world.open().await;
+    let stream = spans(&world.random, 1, &[]).remove(0).stream;
+    let random = world.random.clone();
+    let mut append = async |window: u64, count| {
+        let row = |_| {
+            let start_time_unix_nano = START + window * Window::NANOS + random.in_range(0..Window::NANOS);
+            let span =
+                Span { trace_id: random.next_u128().to_be_bytes(), start_time_unix_nano, ..Span::default() };
+            SpanRow { stream: stream.clone(), span }
+        };
+        let parts = [(Shard(0), Rows::Traces((0..count).map(row).collect()))].into();
+        let request = Request {
+            signal: Signal::Traces,
+            id: RequestId(window.into()),
+            tenant: Tenant::default(),
+            parts,
+        };
+        world.append(&store, &request).await;
+    };
+    for window in 0..6 {
+        append(window, 500).await;
+    }
+    store.flush().await.unwrap();
+    append(6, 1).await;
+
+    let scope = scope();
+    let scan = |by_start| {
+        let request = ScanRequest { by_start, ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True) };
+        let mut rows = 0;
+        let scanned = store.pin().scan(&request, &ScanBudget::unlimited(), &mut |batch| {
+            rows += batch.len();
+            Ok(Flow::Continue)
+        });
+        scanned.map(|()| rows)
+    };
+    assert_eq!(scan(true).unwrap(), 3001);
+    // The metadata is now cached, and the visitor reads no column.
+    world.disk.inject(On::Read, 0, Fault::Io);
+    assert_eq!(scan(true).unwrap(), 3001);
+    assert!(scan(false).is_err(), "the other kind of scan reads the trace ids");
 }
 
 /// Appends one span of each of the traces `0..count`. Trace `n` starts at `START + n` and is in shard 0.

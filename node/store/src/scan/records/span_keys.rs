@@ -8,6 +8,7 @@ use std::ops::{Range, RangeInclusive};
 
 use oteld_columnar::column::gather::{self, Positions};
 use oteld_columnar::column::{FormatError, Reader};
+use oteld_columnar::model::Window;
 use oteld_columnar::page::SPAN_KEY_COLUMNS;
 use oteld_columnar::scan::{ColumnBatch, ScanError};
 use oteld_env::cancellation_point;
@@ -38,6 +39,10 @@ impl<'a> KeyPage<'a> {
             has_unique_spans: info.summary.has_unique_spans,
             columns: SPAN_KEY_COLUMNS.map(|column| info.column(column)),
         }
+    }
+
+    pub(super) fn window(&self) -> Window {
+        self.page.segment.meta.info.window
     }
 
     pub(super) fn windows(&self) -> TraceWindows {

@@ -39,7 +39,7 @@ impl<'a> SplitTraces<'a> {
     pub(super) fn find(sources: &'a Sources<'a>, request: &'a ScanRequest<'a>) -> Result<Self, ScanError> {
         let mut _ids_memory = sources.budget.reservation();
         let reached_memory = sources.budget.reservation();
-        let ids = find_split_traces(sources, request.deduplication, &mut _ids_memory)?;
+        let ids = find_split_traces(sources, request, &mut _ids_memory)?;
         Ok(SplitTraces { sources, request, ids, reached: HashMap::default(), _ids_memory, reached_memory })
     }
 

@@ -1,15 +1,16 @@
 //! Finds the traces that a scan cannot deliver page by page.
 //!
 //! Most traces lie in one page. Comparing the trace ids of a shard's pages finds the others, and comparing their span
-//! ids finds duplicates. The result for a list of pages is cached; memtables are compared in every scan.
+//! ids finds duplicates. The result for a list of pages is cached; memtables are compared in every scan. A scan
+//! [by start](ScanRequest::by_start) compares each window alone, so a compacted one needs no read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
-use oteld_columnar::model::Shard;
-use oteld_columnar::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError};
+use oteld_columnar::model::{Shard, Window};
+use oteld_columnar::scan::{Deduplication, MemoryReservation, ScanBudget, ScanError, ScanRequest};
 use oteld_env::{bound, cancellation_point};
 
 use super::span_keys::{self, KeyPage, SpanKey};
@@ -57,13 +58,34 @@ pub(super) fn merge(traces: &mut TraceMap, others: impl IntoIterator<Item = Trac
 struct ShardSpans<'a> {
     pages: Vec<KeyPage<'a>>,
     in_memory: Vec<SpanKey>,
+    /// The first and the last window of the request parts that have those.
+    windows_in_memory: BTreeSet<(Window, Window)>,
+}
+
+impl<'a> ShardSpans<'a> {
+    /// Yields the lists of pages whose spans are compared with each other. If `by_window` is set, they must be sorted by window.
+    fn compared_pages(&self, by_window: bool) -> impl Iterator<Item = &[KeyPage<'a>]> {
+        self.pages.chunk_by(move |a, b| !by_window || a.window() == b.window())
+    }
+
+    /// Returns the pages with which the spans in memory are compared.
+    fn pages_beside_memory(&self, by_window: bool) -> Vec<&KeyPage<'a>> {
+        let is_beside = |pages: &&[KeyPage<'_>]| {
+            !by_window
+                || self
+                    .windows_in_memory
+                    .iter()
+                    .any(|(first, last)| (*first..=*last).contains(&pages[0].window()))
+        };
+        self.compared_pages(by_window).filter(is_beside).flatten().collect()
+    }
 }
 
 /// Returns the traces with duplicate spans and, for [`Deduplication::WholeTraces`], all that are not within one page.
 /// Sets `result_memory` to the size of the result.
 pub(super) fn find_split_traces(
     sources: &Sources<'_>,
-    deduplication: Deduplication,
+    request: &ScanRequest<'_>,
     result_memory: &mut MemoryReservation<'_>,
 ) -> Result<TraceMap, ScanError> {
     let mut split = TraceMap::default();
@@ -71,32 +93,49 @@ pub(super) fn find_split_traces(
     let mut pending = list_shards(sources, &mut memory)?;
     while !pending.is_empty() {
         let mut pass_memory = sources.budget.reservation();
-        let shards = next_pass(sources, &mut pending, &mut pass_memory)?;
-        compare_shards(sources, &shards, deduplication, &mut split, result_memory)?;
+        let mut shards = next_pass(sources, &mut pending, &mut pass_memory)?;
+        if is_by_window(request) {
+            shards.iter_mut().for_each(|shard| shard.pages.sort_by_key(KeyPage::window));
+        }
+        compare_shards(sources, &shards, request, &mut split, result_memory)?;
     }
     Ok(split)
+}
+
+fn is_by_window(request: &ScanRequest<'_>) -> bool {
+    request.by_start && request.deduplication == Deduplication::Rows
 }
 
 /// Adds the split traces of one pass to `split`, and sets `memory` to its size.
 fn compare_shards<'a>(
     sources: &Sources<'a>,
     shards: &[ShardSpans<'a>],
-    deduplication: Deduplication,
+    request: &ScanRequest<'_>,
     split: &mut TraceMap,
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), ScanError> {
+    let deduplication = request.deduplication;
     let has_tiered = sources.segments.iter().any(|segment| segment.is_tiered());
     let mut prefetched = if has_tiered { 0 } else { shards.len() };
     for (index, shard) in shards.iter().enumerate() {
         if index >= prefetched {
-            prefetched = index + prefetch_trace_ids(sources, &shards[index..], deduplication);
+            prefetched = index + prefetch_trace_ids(sources, &shards[index..], request);
         }
-        merge(split, among_pages(sources, &shard.pages, deduplication)?.iter().copied());
+        for pages in
+            shard.compared_pages(is_by_window(request)).filter(|pages| may_share_traces_or_spans(pages))
+        {
+            merge(split, among_pages(sources, pages, deduplication)?.iter().copied());
+        }
         if deduplication == Deduplication::WholeTraces {
             // Finding their windows would read the trace ids of all pages in every scan.
             split.extend(shard.in_memory.iter().map(|key| (key.0.to_be_bytes(), TraceWindows::ALL)));
         } else if !shard.in_memory.is_empty() {
-            add_duplicates_in_memory(sources, shard, split)?;
+            add_duplicates_in_memory(
+                sources,
+                &shard.in_memory,
+                &shard.pages_beside_memory(is_by_window(request)),
+                split,
+            )?;
         }
         memory.resize(split.capacity() * 3 * size_of::<TraceLocation>() / 2)?;
     }
@@ -105,19 +144,23 @@ fn compare_shards<'a>(
 
 /// Prefetches the trace ids to compare in the first of `shards`, which would otherwise each wait for their own round
 /// trip. Returns the number of shards that need no further call.
-fn prefetch_trace_ids(
-    sources: &Sources<'_>,
-    shards: &[ShardSpans<'_>],
-    deduplication: Deduplication,
-) -> usize {
-    let compared = shards.iter().enumerate().filter(|(_, shard)| {
-        !are_disjoint(shard.pages.iter())
-            && sources.trace_id_cache.get(comparison_key(&shard.pages, deduplication)).is_none()
+fn prefetch_trace_ids(sources: &Sources<'_>, shards: &[ShardSpans<'_>], request: &ScanRequest<'_>) -> usize {
+    let lists = shards.iter().enumerate().flat_map(|(index, shard)| {
+        shard.compared_pages(is_by_window(request)).map(move |pages| (index, pages))
+    });
+    let compared = lists.filter(|(_, pages)| {
+        !are_disjoint(pages.iter())
+            && sources.trace_id_cache.get(comparison_key(pages, request.deduplication)).is_none()
     });
     let mut reached = shards.len();
-    let pages = compared.inspect(|(index, _)| reached = *index).flat_map(|(_, shard)| &shard.pages);
+    let pages = compared.inspect(|(index, _)| reached = *index).flat_map(|(_, pages)| pages);
     prefetch_ranges(sources, pages.map(KeyPage::trace_id_ranges));
     reached
+}
+
+/// Returns false if the directories prove that a comparison would find nothing. It then needs no entry in the cache.
+fn may_share_traces_or_spans(pages: &[KeyPage<'_>]) -> bool {
+    !are_disjoint(pages.iter()) || pages.iter().any(|page| !page.has_unique_spans)
 }
 
 /// Returns whether the directories prove that no trace is in two of `pages`.
@@ -160,24 +203,25 @@ fn among_pages<'a>(
     Ok(split)
 }
 
-/// Adds the traces that have a span in a memtable, and the same span again in a memtable or a page.
+/// Adds the traces that have a span among `in_memory`, and the same span again there or in one of `pages`.
 fn add_duplicates_in_memory(
     sources: &Sources<'_>,
-    shard: &ShardSpans<'_>,
+    in_memory: &[SpanKey],
+    pages: &[&KeyPage<'_>],
     split: &mut TraceMap,
 ) -> Result<(), ScanError> {
     let mut memory = sources.budget.reservation();
-    memory.add(shard.in_memory.len() * 2 * size_of::<SpanKey>())?;
-    let mut spans = HashSet::with_capacity_and_hasher(shard.in_memory.len(), Default::default());
-    let repeated = Vec::from_iter(shard.in_memory.iter().filter(|key| !spans.insert(**key)));
+    memory.add(in_memory.len() * 2 * size_of::<SpanKey>())?;
+    let mut spans = HashSet::with_capacity_and_hasher(in_memory.len(), Default::default());
+    let repeated = Vec::from_iter(in_memory.iter().filter(|key| !spans.insert(**key)));
     // `collect` would allocate for every span, instead of every trace.
     let mut traces = HashMap::default();
-    for (id, ..) in &shard.in_memory {
+    for (id, ..) in in_memory {
         traces.insert(*id, TraceWindows::NONE);
     }
     memory.add(traces.capacity() * size_of::<(u128, TraceWindows)>())?;
     let mut suspects = Vec::new();
-    for page in span_keys::with_trace_ids(sources, &Vec::from_iter(&shard.pages)) {
+    for page in span_keys::with_trace_ids(sources, pages) {
         let mut is_suspect = false;
         for id in page.read_trace_ids(sources)? {
             if let Some(windows) = traces.get_mut(&id) {
@@ -206,7 +250,11 @@ fn list_shards<'a>(
         memory.add(parts.row_count() as usize * size_of::<SpanKey>())?;
         let mut keys = span_keys::of_parts(parts)?.into_iter();
         for part in parts.headers() {
-            shards.entry(part.shard).or_default().in_memory.extend(keys.by_ref().take(part.rows.len()));
+            let shard = shards.entry(part.shard).or_default();
+            shard.in_memory.extend(keys.by_ref().take(part.rows.len()));
+            shard
+                .windows_in_memory
+                .insert((Window::of(part.min_time_unix_nano), Window::of(part.max_time_unix_nano)));
         }
     }
     Ok(shards)

@@ -147,6 +147,19 @@ impl Pin {
         sources
     }
 
+    /// Same as [`Pin::sources`] for log records or spans, but only with the spans that start in the range.
+    pub(crate) fn sources_by_event_time<'a>(
+        &'a self,
+        signal: Signal,
+        scope: &'a ScanScope,
+        budget: &'a ScanBudget,
+    ) -> Sources<'a> {
+        let times = Times::of_events(&scope.time_unix_nano, self.floor(signal, &scope.tenant));
+        let mut sources = Sources::new(self, signal, scope, times, budget);
+        sources.select_parts();
+        sources
+    }
+
     /// Same as [`Pin::sources`], but with whole memtable buckets for every signal.
     pub(crate) fn sources_without_parts<'a>(
         &'a self,
