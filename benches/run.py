@@ -29,6 +29,7 @@ SUITES = (
     "shapes",
     "tiering",
     "aggregates",
+    "dashboards",
     "analysis",
     "deletion",
     "migration",
