@@ -110,6 +110,8 @@ pub const ALL: &[Mutant] = &[
         "conflicting values for a key are resolved by arrival order instead of by greatest value"),
     planted("equal-logs-merged", "P3", "failure 8",
         "identical log records from different requests are deduplicated"),
+    planted("write-not-in-change-log", "P3", "C1",
+        "a store does not record its appends, so the result cache keeps outdated steps"),
     planted("frozen-memtable-not-scanned", "P4", "A4",
         "scans skip a memtable while it is being flushed"),
     planted("page-checksum-unchecked", "P2", "P2",

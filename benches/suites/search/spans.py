@@ -78,7 +78,7 @@ def tempo(period, endpoint, digest, **parameters):
 
 
 def tempo_metric(period, traceql, step=300, digest=q.tempo_samples):
-    return tempo(period, "metrics/query_range", digest, q=traceql, step=f"{step}s")
+    return tempo(period, "metrics/query_range", digest, q=traceql, step=f"{step}s", nocache=1)
 
 
 def jaeger(name, endpoint, digest, sql_request, **parameters):

@@ -27,6 +27,8 @@ pub enum Feature {
     ExceptionRecords,
     /// Enables segments of version 2.
     SegmentVersion2,
+    /// Enables the leaf request for the changes since an earlier read, and thus the result cache.
+    ChangeLogs,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -41,7 +43,8 @@ impl Feature {
             | Feature::StatisticsZeros
             | Feature::InternalRootStatistics
             | Feature::ExceptionRecords
-            | Feature::SegmentVersion2 => 2,
+            | Feature::SegmentVersion2
+            | Feature::ChangeLogs => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

@@ -85,7 +85,7 @@ fn is_same(mut sent: Span, span: &Span) -> bool {
     sent == span
 }
 
-/// Parses a count response into the total (0 for an empty result) and whether it is partial.
+/// Parses a count response into the total of all steps (0 for an empty result) and whether it is partial.
 ///
 /// # Errors
 /// Fails if the response is malformed.
@@ -94,7 +94,10 @@ pub fn of_count(body: &[u8]) -> Result<(u64, bool), MalformedResponse> {
         .map_err(|error| MalformedResponse(format!("the response is not valid JSON: {error}")))?;
     let total = || match answer["data"]["result"].as_array()?.as_slice() {
         [] => Some(0),
-        [one] => one["value"][1].as_str()?.parse::<f64>().ok().map(|total| total as u64),
+        [one] => {
+            let samples = one["values"].as_array().map_or(std::slice::from_ref(&one["value"]), Vec::as_slice);
+            samples.iter().map(|sample| Some(sample[1].as_str()?.parse::<f64>().ok()? as u64)).sum()
+        }
         _ => None,
     };
     let total = total()

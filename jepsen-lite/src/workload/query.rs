@@ -11,6 +11,9 @@ const LIMIT: u64 = 10_000_000;
 /// Regex that matches the PromQL names of the workload's metrics.
 const METRIC_NAMES: &str = "jepsen_items|jepsen_ones|jepsen_sizes_sum";
 
+/// Maximum number of steps into which a count of log records is divided.
+const COUNT_STEPS_MAX: u64 = 8;
+
 impl Run {
     /// Returns the URL path and query string that list the items in `scope`. Its sequence number bounds must
     /// be multiples of `SLOTS`. Trace searches (Jaeger API) do not filter by writer.
@@ -58,11 +61,25 @@ impl Run {
             CountOf::Lines => {
                 // Echoes are counted by the reads that list them.
                 let selector = self.log_selector(scope);
-                let (range, time) = self.range(scope);
-                let query = format!("sum(count_over_time({selector} != \"echo=\" {range}))");
-                format!("/loki/api/v1/query?query={}&time={time}", escape(&query))
+                self.count_in_steps(&format!("{selector} != \"echo=\""), scope)
             }
         }
+    }
+
+    /// Returns the URL of a range query whose steps together count the records of `log_query` in `scope`. Unlike an instant
+    /// query, it uses the front's result cache.
+    fn count_in_steps(self, log_query: &str, scope: &Scope) -> String {
+        let time = self.window(scope);
+        let points = (scope.to - scope.from) / SLOTS;
+        let steps = (1..=COUNT_STEPS_MAX).rfind(|steps| points.is_multiple_of(*steps)).unwrap_or(1);
+        let width = (time.end - time.start) / steps;
+        // The server aligns the steps to multiples of their width.
+        let last = time.end - self.step_nanos();
+        let end = last.next_multiple_of(width);
+        let start = end - (steps - 1) * width;
+        let [width_ms, offset_ms] = [width, end - last].map(|nanos| nanos / 1_000_000);
+        let query = escape(&format!("sum(count_over_time({log_query} [{width_ms}ms] offset {offset_ms}ms))"));
+        format!("/loki/api/v1/query_range?query={query}&start={start}&end={end}&step={width_ms}ms")
     }
 
     /// Returns the URL of a LogQL query that counts the log records containing `text`. Used to check whether

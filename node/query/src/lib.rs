@@ -60,6 +60,7 @@ pub use oteld_logql as logql;
 pub use oteld_promql as promql;
 pub use oteld_query_foundation::{LeafContext, Limits, Merge, QueryError, QueryErrorKind};
 pub use oteld_query_foundation::{
-    duration, error, footprint, labels, limits, regexp, string_literal, template, text, timeline, versions,
+    changes, duration, error, footprint, labels, limits, regexp, string_literal, template, text, timeline,
+    versions,
 };
 pub use oteld_traceql as traceql;

@@ -78,6 +78,8 @@ pub struct LeafOptions {
     pub bypasses_cache: bool,
     /// Does not count as a read of its metrics in the usage report.
     pub skips_usage: bool,
+    /// The least revision of the tombstones that the storage nodes must apply (PROTOCOL, D6).
+    pub tombstone_revision_min: u64,
 }
 
 /// A query's timeout and the resulting deadline.

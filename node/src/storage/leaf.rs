@@ -100,6 +100,7 @@ impl Leaf {
             self.barrier.store.pin()
         } else {
             let _timer = self.env.stages.time(Stage::Complete);
+            self.barrier.await_tombstones(request.tombstone_revision_min, &shards, complete_by).await?;
             self.barrier.complete(&shards, complete_by).await?
         };
         let tenant = Tenant::new(&request.tenant);
@@ -122,7 +123,11 @@ impl Leaf {
             refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
         };
         // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
-        let place = timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?;
+        let place = match query {
+            // It reads no rows, and usually saves a scan.
+            oteld_query::LeafRequest::Changes(_) => None,
+            _ => Some(timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?),
+        };
         progress.enter(SCAN_STAGE);
         let scanning = self.env.stages.time(Stage::Scan);
         let may_lack = request.may_lack;

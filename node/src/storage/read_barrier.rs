@@ -102,6 +102,39 @@ impl ReadBarrier {
         attempt.run().await
     }
 
+    /// Waits until the store has the tombstones of `revision` (PROTOCOL, D6).
+    ///
+    /// # Errors
+    /// `INCOMPLETE` for all `shards` at the deadline.
+    pub async fn await_tombstones(
+        &self,
+        revision: u64,
+        shards: &[Shard],
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        if self.has_tombstones(revision, deadline).await {
+            return Ok(());
+        }
+        let configs = self.fence.shard_configs();
+        Err(Refusal {
+            reason: Reason::Incomplete.into(),
+            message: "the query needs a deletion that this replica has not received".into(),
+            shards: shards.iter().filter_map(|shard| Some(epoch_only(*shard, configs.get(shard)?))).collect(),
+        })
+    }
+
+    /// Returns whether the store has the tombstones of `revision` by the deadline. They are on their way from the meta group,
+    /// unless this node is cut off from it.
+    async fn has_tombstones(&self, revision: u64, deadline: Instant) -> bool {
+        while self.store.tombstone_revision() < revision {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            tokio::time::sleep(TOMBSTONE_POLL).await;
+        }
+        true
+    }
+
     /// Fails if a shard's epoch changed since the query began. The snapshot could then hold rows that a shard
     /// move does not copy to the new replicas, and a later query could miss them.
     fn check_epochs_unchanged(&self, entries: Configs<'_>) -> Result<(), Refusal> {
@@ -143,12 +176,8 @@ impl ReadBarrier {
                 None => break reply,
             }
         };
-        // The tombstones are on their way from the meta group, unless this node is cut off from it.
-        while self.store.tombstone_revision() < reply.tombstone_revision {
-            if Instant::now() >= deadline {
-                return Err(StepError::Text("knows of a deletion that this replica has not received"));
-            }
-            tokio::time::sleep(TOMBSTONE_POLL).await;
+        if !self.has_tombstones(reply.tombstone_revision, deadline).await {
+            return Err(StepError::Text("knows of a deletion that this replica has not received"));
         }
         let confirmed = reply.caught_up.then_some(published);
         if oteld_env::mutant("pull-skipped") {

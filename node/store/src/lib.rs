@@ -47,6 +47,7 @@ mod manifest;
 
 pub mod error;
 mod memtable;
+mod change_log;
 mod scan;
 
 pub mod options;

@@ -93,6 +93,7 @@ impl Store {
             recording_loss: tokio::sync::Mutex::new(()),
             postponed: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
+            changes: Arc::default(),
             manifest: Arc::new(tokio::sync::Mutex::new(manifest)),
             definitions: Mutex::new(definitions),
             queue,
@@ -505,7 +506,8 @@ impl Store {
 
     /// Discards the replication cursors of all peers that are not in `replicas`.
     pub fn retain_cursors(&self, replicas: &BTreeSet<ReplicaId>) {
-        self.engine().state.lock().cursors.retain(|replica, _| replicas.contains(replica));
+        Arc::make_mut(&mut self.engine().state.lock().cursors)
+            .retain(|replica, _| replicas.contains(replica));
     }
 
     /// Flushes all memtables to segments.

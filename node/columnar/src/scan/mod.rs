@@ -14,6 +14,7 @@ mod samples_copy;
 mod ha_selection;
 mod top_logs;
 mod versions;
+mod watermarks;
 mod deletion;
 mod usage;
 mod reference;
@@ -51,6 +52,7 @@ pub use times::Times;
 pub use top_logs::{TopLogs, read_logs};
 pub use usage::{GroupSize, StorageUsage, UsageClassifier, UsageItem, UsageVisitor};
 pub use versions::{ScanCheckpoint, SourceVersion, SourceVisitor};
+pub use watermarks::Watermark;
 
 /// The tenant, shards and time range that a scan covers.
 #[derive(Clone, Debug)]
@@ -285,6 +287,17 @@ pub trait ScanMetadata: Send + Sync {
         budget: &ScanBudget,
         visit: SourceVisitor<'_>,
     ) -> Result<(), ScanError>;
+
+    /// Returns the positions of this replica and of its peers up to which the snapshot has all rows of `shards`.
+    fn watermarks(&self, _shards: &BTreeSet<Shard>) -> Vec<Watermark> {
+        Vec::new()
+    }
+
+    /// Returns event times, in Unix nanoseconds, that include those of all rows in scope that a snapshot with the watermarks
+    /// `since` may have lacked. That snapshot can be of another replica. The ranges may overlap and exceed the scope.
+    fn written_since(&self, _signal: Signal, scope: &ScanScope, _since: &[Watermark]) -> Vec<Range<u64>> {
+        vec![scope.time_unix_nano.clone()]
+    }
 
     /// Returns the number of rows that the segments in scope hold for its tenant and shards, counting every stored copy.
     /// Returns `None` if a memtable may have rows in scope, or if a segment still has deleted rows.

@@ -20,6 +20,7 @@ pub mod text_search;
 pub mod subquery;
 pub mod own_series;
 pub mod versions;
+pub mod changes;
 
 pub use error::{QueryError, QueryErrorKind};
 pub use leaf::{LeafContext, Merge};

@@ -5,8 +5,6 @@ use std::ops::Range;
 use oteld_columnar::model::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::versions::VersionsRequest;
-
 /// The times at which a query is evaluated, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
@@ -41,13 +39,7 @@ pub struct RangeQuery {
     /// The expression, and any other parameter that affects the value of a step.
     pub text: String,
     pub steps: Timeline,
-    /// The event times that the query reads, in Unix nanoseconds. Its end moves with the last step.
+    /// The event times that the query reads, in Unix nanoseconds. No step reads further back or ahead,
+    /// relative to its own time, than the first and the last one do according to this range.
     pub time_unix_nano: Range<u64>,
-}
-
-impl RangeQuery {
-    /// Returns the request for the versions of the sources that the query reads.
-    pub fn versions_request(&self) -> VersionsRequest {
-        VersionsRequest { signal: self.signal, time_unix_nano: self.time_unix_nano.clone() }
-    }
 }

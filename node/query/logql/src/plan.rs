@@ -61,17 +61,23 @@ impl Plan {
         let time_unix_nano = covered.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))?;
         let whole_ms =
             |nanos: u64| nanos.is_multiple_of(NANOS_PER_MS).then_some((nanos / NANOS_PER_MS) as i64);
-        let [start_ms, end_ms, step_ms] =
-            [steps.start_unix_nano, steps.end_unix_nano, steps.step_nanos].map(whole_ms);
-        let steps = Timeline { start_ms: start_ms?, end_ms: end_ms?, step_ms: step_ms? };
+        let steps = Timeline {
+            start_ms: whole_ms(steps.start_unix_nano)?,
+            end_ms: (steps.end_unix_nano / NANOS_PER_MS) as i64,
+            step_ms: whole_ms(steps.step_nanos)?,
+        };
         Some(RangeQuery { signal: Signal::Logs, text: text.to_owned(), steps, time_unix_nano })
     }
 
-    /// Omits the steps of a metric query before `start_ms`, which must be the time of a step.
-    pub fn start_at(&mut self, start_ms: i64) {
-        if let Plan::Metric(MetricPlan { request, .. }) = self {
-            request.steps.start_unix_nano = start_ms as u64 * NANOS_PER_MS;
+    /// Returns the plan of a metric query for only some of its `steps`.
+    #[must_use]
+    pub fn restricted_to(&self, steps: Timeline) -> Plan {
+        let mut plan = self.clone();
+        if let Plan::Metric(MetricPlan { request, .. }) = &mut plan {
+            request.steps.start_unix_nano = steps.start_ms as u64 * NANOS_PER_MS;
+            request.steps.end_unix_nano = steps.end_ms as u64 * NANOS_PER_MS;
         }
+        plan
     }
 }
 

@@ -38,6 +38,8 @@ pub struct Plan {
     pub(crate) instant: bool,
     /// Whether the value of a step can depend on the start or the end of the query.
     pub(super) is_range_dependent: bool,
+    /// The sum of the steps of all subqueries. Their alignment moves the times that a step reads by less than this.
+    pub(super) subquery_steps_ms: i64,
 }
 
 #[derive(Clone, Debug)]
@@ -79,7 +81,9 @@ impl Plan {
         let start_ms = self.selectors.iter().map(|selector| selector.windows.start_ms()).min()?;
         let end_ms = self.selectors.iter().map(|selector| selector.windows.last_ms).max()?;
         let text = format!("{} {text}", self.lookback_ms);
-        let time_unix_nano = with_margin(&event_times(start_ms, end_ms));
+        let slack_ms = self.subquery_steps_ms;
+        let time_unix_nano =
+            with_margin(&event_times(start_ms.saturating_sub(slack_ms), end_ms.saturating_add(slack_ms)));
         Some(RangeQuery { signal: Signal::Metrics, text, steps: self.timeline, time_unix_nano })
     }
 

@@ -54,14 +54,24 @@ pub(super) fn plan(
         selectors: Vec::new(),
         aggregation_inputs: BTreeMap::new(),
         is_range_dependent: false,
+        subquery_steps_ms: 0,
     };
     let root = match expr.kind {
         Kind::Range => Root::Range(planner.range(expr, Access::EverySample, timeline)?),
         _ => Root::Node(planner.node(expr, timeline)?),
     };
-    let Planner { mut selectors, aggregation_inputs, is_range_dependent, .. } = planner;
+    let Planner { mut selectors, aggregation_inputs, is_range_dependent, subquery_steps_ms, .. } = planner;
     Totals::share_origins(&mut selectors);
-    Ok(Plan { root, selectors, aggregation_inputs, timeline, lookback_ms, instant, is_range_dependent })
+    Ok(Plan {
+        root,
+        selectors,
+        aggregation_inputs,
+        timeline,
+        lookback_ms,
+        instant,
+        is_range_dependent,
+        subquery_steps_ms,
+    })
 }
 
 /// Returns the names and their translations, so that `"http.method"` refers to a remote-written label with
@@ -115,6 +125,7 @@ struct Planner<'a> {
     selectors: Vec<Selector>,
     aggregation_inputs: BTreeMap<usize, (Node, Timeline)>,
     is_range_dependent: bool,
+    subquery_steps_ms: i64,
 }
 
 impl Planner<'_> {
@@ -218,6 +229,7 @@ impl Planner<'_> {
         let shift = self.shift(&subquery.time)?;
         let range_ms = self.length_ms(&subquery.range)?;
         let step_ms = subquery.step.as_ref().map_or(Ok(SUBQUERY_STEP_MS), |step| self.length_ms(step))?;
+        self.subquery_steps_ms = self.subquery_steps_ms.saturating_add(step_ms);
         let inner = subquery_timeline(&when, shift, range_ms, step_ms);
         check_time(inner.start_ms)?;
         check_time(inner.end_ms)?;

@@ -12,7 +12,7 @@ use oteld_analysis::{self as analysis, admission, doctor, errors, operations, pa
 use oteld_logql as logql;
 use oteld_logql::view::log_labels_bytes;
 use oteld_promql::{self as promql, rollup};
-use oteld_query_foundation::{LeafContext, QueryError, versions};
+use oteld_query_foundation::{LeafContext, QueryError, changes, versions};
 use oteld_traceql as traceql;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -151,6 +151,7 @@ requests! {
 
     // Store metadata.
     Versions(versions::VersionsRequest) -> versions::SourceVersions = versions::leaf;
+    Changes(changes::ChangesRequest) -> changes::Changes = changes::leaf;
     Tenants(versions::TenantsRequest) -> versions::TenantNames = versions::tenants;
 }
 
@@ -229,6 +230,7 @@ impl LeafRequest {
             | Self::Breakdown(_)
             | Self::TenantSizes(_)
             | Self::WindowSizes(_)
+            | Self::Changes(_)
             | Self::Tenants(_) => Partitioning::None,
         }
     }
@@ -314,6 +316,7 @@ impl LeafReply {
             | Self::TenantSizes(_)
             | Self::WindowSizes(_)
             | Self::Versions(_)
+            | Self::Changes(_)
             | Self::Tenants(_) => 6 * wire_bytes,
         }
     }

@@ -1,38 +1,34 @@
-//! Caches the results of range queries on a front (`docs/adr/0028-result-cache.md`).
+//! Caches the results of range queries on a front (`docs/adr/0083-result-cache-by-changes.md`).
 //!
-//! An entry holds the versions of the segments and memtables that its result was computed from. A later query fetches the
-//! current versions, reuses the steps that precede the first difference, and evaluates the rest. Invariant: the versions
-//! are read before the rows, so a concurrent write can only cause a needless evaluation.
+//! An entry holds the [`DataVersion`] that its result was computed from. A later query asks the storage nodes which event
+//! times have changed since, and evaluates only the steps that read those. Invariant: the version is read before the rows, so
+//! a concurrent write can only cause a needless evaluation.
 
 mod series;
+mod stale_steps;
 #[cfg(test)]
 mod tests;
 
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use foldhash::HashMap;
 use itertools::{EitherOrBoth, Itertools};
 use oteld_columnar::ByteCache;
-use oteld_columnar::model::{Signal, Tenant, Window};
-use oteld_columnar::scan::{ScanBudget, SourceVersion};
+use oteld_columnar::model::{Signal, Tenant};
+use oteld_columnar::scan::ScanBudget;
 use oteld_query_foundation::QueryError;
+use oteld_query_foundation::changes::{Changes, ChangesRequest, DataVersion};
 use oteld_query_foundation::timeline::{RangeQuery, Timeline};
-use oteld_query_foundation::versions::SourceVersions;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
 pub use series::CachedSeries;
 
 const NANOS_PER_MS: i64 = 1_000_000;
-
-/// Shorter queries are not cached. Most of their steps are in memtables, so fetching versions would not pay.
-const RANGE_MS_MIN: i64 = Window::NANOS as i64 / NANOS_PER_MS + 1;
-
-/// Returns the time of the last step that reads only rows before `time_unix_nano`, or a later time before the next step.
-fn last_step_before(query: &RangeQuery, time_unix_nano: u64) -> i64 {
-    let distance_ms = query.time_unix_nano.end.saturating_sub(time_unix_nano).div_ceil(NANOS_PER_MS as u64);
-    query.steps.end_ms - distance_ms as i64
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Key {
@@ -42,35 +38,24 @@ struct Key {
     step_ms: i64,
     /// The remainder of each step's time divided by the step width.
     phase_ms: i64,
+    /// The logarithm of the number of steps. Otherwise, a short range would keep replacing the entry of a long one.
+    magnitude: u32,
 }
 
 struct Entry {
     steps: Timeline,
-    versions: BTreeSet<SourceVersion>,
+    version: DataVersion,
     /// A `Vec` of the signal's [`CachedSeries`].
     series: Box<dyn Any + Send + Sync>,
     infos: BTreeSet<String>,
-}
-
-impl Entry {
-    /// Returns how many leading steps of `query` this entry has, given the current versions.
-    fn valid_steps(&self, query: &RangeQuery, versions: &BTreeSet<SourceVersion>) -> usize {
-        if query.steps.start_ms < self.steps.start_ms {
-            return 0;
-        }
-        let changed = self.versions.symmetric_difference(versions);
-        let mut changed = changed.filter(|source| source.last_unix_nano >= query.time_unix_nano.start);
-        // Versions are sorted by their first time.
-        let unchanged_ms =
-            changed.next().map_or(i64::MAX, |source| last_step_before(query, source.first_unix_nano));
-        Timeline { end_ms: self.steps.end_ms.min(unchanged_ms), ..query.steps }.steps()
-    }
 }
 
 /// The cached results of one front.
 #[derive(Debug)]
 pub struct ResultCache {
     entries: ByteCache<Key, Entry>,
+    /// For each key that a query is evaluating, a channel that closes when it has finished.
+    running: Mutex<HashMap<Key, watch::Receiver<()>>>,
     is_enabled: bool,
     reused_steps: AtomicU64,
     evaluated_steps: AtomicU64,
@@ -87,12 +72,12 @@ pub struct CacheUsage {
 impl ResultCache {
     /// A capacity of 0 disables the cache.
     pub fn new(bytes_max: u64) -> Self {
-        let (reused_steps, evaluated_steps) = Default::default();
         ResultCache {
             entries: ByteCache::new(bytes_max),
+            running: Mutex::default(),
             is_enabled: bytes_max > 0,
-            reused_steps,
-            evaluated_steps,
+            reused_steps: AtomicU64::default(),
+            evaluated_steps: AtomicU64::default(),
         }
     }
 
@@ -104,100 +89,192 @@ impl ResultCache {
         }
     }
 
-    /// Returns whether a query with these steps is worth caching.
+    /// Returns whether a query with these steps can gain from the cache.
     pub fn accepts(&self, steps: &Timeline) -> bool {
-        self.is_enabled && steps.steps() > 1 && steps.end_ms - steps.start_ms >= RANGE_MS_MIN
+        self.is_enabled && steps.steps() > 1
     }
 
-    /// Finds the valid steps of a query. `versions` must be the complete reply to [`RangeQuery::versions_request`].
-    pub fn lookup(self: &Arc<Self>, tenant: &Tenant, query: RangeQuery, versions: SourceVersions) -> Lookup {
-        let SourceVersions(versions) = versions;
+    /// Finds the entry of a query that the cache [accepts](Self::accepts). If an equal query is running, first waits for its
+    /// result. It waits only once, so queries that fail or cannot be stored do not run one after the other.
+    pub async fn lookup(self: &Arc<Self>, tenant: &Tenant, query: RangeQuery) -> Lookup {
         let Timeline { start_ms, step_ms, .. } = query.steps;
-        let tenant = tenant.clone();
-        let signal = query.signal;
-        let text = query.text.clone();
-        let key = Key { tenant, signal, text, step_ms, phase_ms: start_ms.rem_euclid(step_ms) };
-        let entry = self.entries.get(&key);
-        // Evaluating the last step in any case gives every response the same path.
-        let reused = entry
-            .as_ref()
-            .map_or(0, |entry| entry.valid_steps(&query, &versions))
-            .min(query.steps.steps() - 1);
-        self.reused_steps.fetch_add(reused as u64, Ordering::Relaxed);
-        self.evaluated_steps.fetch_add((query.steps.steps() - reused) as u64, Ordering::Relaxed);
-        Lookup {
-            cache: self.clone(),
-            key,
-            steps: query.steps,
-            versions,
-            entry: entry.filter(|_| reused > 0),
-            reused,
+        let key = Key {
+            tenant: tenant.clone(),
+            signal: query.signal,
+            text: query.text.clone(),
+            step_ms,
+            phase_ms: start_ms.rem_euclid(step_ms),
+            magnitude: query.steps.steps().ilog2(),
+        };
+        let finished = match self.begin(&key) {
+            Ok(finished) => Some(finished),
+            Err(mut other) => {
+                let _ = other.changed().await;
+                self.begin(&key).ok()
+            }
+        };
+        Lookup { entry: self.entries.get(&key), cache: self.clone(), key, query, finished }
+    }
+
+    /// Registers a running query. Fails with the channel of another one if there is one.
+    fn begin(&self, key: &Key) -> Result<watch::Sender<()>, watch::Receiver<()>> {
+        let mut running = self.running.lock();
+        if let Some(other) = running.get(key) {
+            return Err(other.clone());
+        }
+        let (sender, receiver) = watch::channel(());
+        running.insert(key.clone(), receiver);
+        Ok(sender)
+    }
+}
+
+/// A query and its entry, which has yet to be validated.
+pub struct Lookup {
+    cache: Arc<ResultCache>,
+    key: Key,
+    query: RangeQuery,
+    entry: Option<Arc<Entry>>,
+    /// Set if equal queries wait for this one.
+    finished: Option<watch::Sender<()>>,
+}
+
+impl Drop for Lookup {
+    fn drop(&mut self) {
+        if self.finished.is_some() {
+            self.cache.running.lock().remove(&self.key);
         }
     }
 }
 
-/// A query between its lookup and its completion.
-pub struct Lookup {
-    cache: Arc<ResultCache>,
-    key: Key,
-    steps: Timeline,
-    versions: BTreeSet<SourceVersion>,
-    /// The entry that has the first `reused` steps.
-    entry: Option<Arc<Entry>>,
-    reused: usize,
+impl Lookup {
+    pub fn changes_request(&self) -> ChangesRequest {
+        ChangesRequest {
+            signal: self.query.signal,
+            time_unix_nano: self.query.time_unix_nano.clone(),
+            since: self.entry.as_ref().map_or_else(Vec::new, |entry| entry.version.watermarks.clone()),
+        }
+    }
+
+    /// Determines the steps to evaluate. `changes` must be the complete reply to [`Lookup::changes_request`].
+    pub fn validate(self, changes: Changes) -> Refresh {
+        let count = self.query.steps.steps();
+        let stale = match &self.entry {
+            Some(entry) => stale_steps::find(&self.query, &entry.steps, changes.since(&entry.version)),
+            None => Vec::from_iter(std::iter::once(0..count)),
+        };
+        let evaluated: usize = stale.iter().map(Range::len).sum();
+        self.cache.reused_steps.fetch_add((count - evaluated) as u64, Ordering::Relaxed);
+        self.cache.evaluated_steps.fetch_add(evaluated as u64, Ordering::Relaxed);
+        Refresh { lookup: self, version: changes.version, is_whole: evaluated == count, stale }
+    }
 }
 
-/// The result of evaluating [`Lookup::remaining`].
+/// A query between the validation of its entry and its completion.
+pub struct Refresh {
+    lookup: Lookup,
+    version: DataVersion,
+    /// The indexes of the steps to evaluate, in ascending order.
+    stale: Vec<Range<usize>>,
+    /// Whether these are all steps.
+    is_whole: bool,
+}
+
+/// The results of evaluating the [`Refresh::stale_steps`].
 pub struct Evaluation<'a, S> {
-    pub series: &'a mut Vec<S>,
+    /// The series for each run of steps.
+    pub runs: Vec<Vec<S>>,
     pub infos: &'a mut BTreeSet<String>,
-    /// Set if the result is partial, or has another warning. Such a result is never stored (guarantee P5).
+    /// Set if a result is partial, or has another warning. Such a result is never stored (guarantee P5).
     pub has_warnings: bool,
 }
 
-impl Lookup {
-    /// Returns the steps that the caller must evaluate. There is at least one.
-    pub fn remaining(&self) -> Timeline {
-        Timeline { start_ms: self.steps.at(self.reused), ..self.steps }
+impl Refresh {
+    /// Returns the runs of steps that the caller must evaluate. There are a few at most, and none if nothing has changed.
+    pub fn stale_steps(&self) -> Vec<Timeline> {
+        let steps = self.lookup.query.steps;
+        let timeline = |run: &Range<usize>| Timeline {
+            start_ms: steps.at(run.start),
+            end_ms: steps.at(run.end - 1),
+            ..steps
+        };
+        self.stale.iter().map(timeline).collect()
     }
 
-    /// Prepends the cached steps to the evaluated ones, and stores the whole. Blocking.
+    /// Returns whether the only run has all steps of the query.
+    pub fn is_whole(&self) -> bool {
+        self.is_whole
+    }
+
+    /// Returns the revision of the tombstones that the evaluation must apply. Otherwise, rows could be stored as current
+    /// although their deletion is part of the version.
+    pub fn tombstone_revision(&self) -> u64 {
+        self.version.tombstone_revision
+    }
+
+    /// Joins the evaluated steps with the cached ones, and stores the whole. The result is sorted by labels. Unless the
+    /// refresh [is whole](Self::is_whole), it is charged to `budget`. Blocking.
     ///
     /// # Errors
-    /// If the cached steps exceed `budget`.
+    /// If the result exceeds `budget`.
     pub fn complete<S: CachedSeries>(
         self,
         evaluation: Evaluation<'_, S>,
         budget: &ScanBudget,
-    ) -> Result<(), QueryError> {
-        let Evaluation { series, infos, has_warnings } = evaluation;
-        let heap_bytes = |all: &[S]| all.iter().map(|one| size_of::<S>() + one.heap_bytes()).sum::<usize>();
-        series.sort_by(S::compare_labels);
-        if let Some(entry) = &self.entry {
-            let cached: &Vec<S> = entry.series.downcast_ref().expect("a signal has one type of series");
-            budget.reserve(heap_bytes(cached) + heap_bytes(series))?;
-            let time_ms = self.steps.start_ms..self.remaining().start_ms;
-            let earlier = cached.iter().filter_map(|one| one.slice(&time_ms));
-            let pairs = earlier.merge_join_by(std::mem::take(series), S::compare_labels);
-            *series = pairs.map(|pair: EitherOrBoth<S>| pair.reduce(S::followed_by)).collect();
+    ) -> Result<Vec<S>, QueryError> {
+        let Evaluation { runs, infos, has_warnings } = evaluation;
+        assert_eq!(runs.len(), self.stale.len(), "every run was evaluated");
+        let Refresh { lookup, version, stale, is_whole } = self;
+        let steps = lookup.query.steps;
+        let mut cached: &[S] = &[];
+        if let Some(entry) = lookup.entry.as_ref().filter(|_| !is_whole) {
+            cached = entry.series.downcast_ref::<Vec<S>>().expect("a signal has one type of series");
+            budget.reserve(heap_bytes(cached) + runs.iter().map(|run| heap_bytes(run)).sum::<usize>())?;
             infos.extend(entry.infos.iter().cloned());
         }
+
+        let reused = |run: Range<usize>| {
+            let time_ms = steps.at(run.start)..steps.at(run.end);
+            cached.iter().filter_map(move |one| one.slice(&time_ms))
+        };
+        let mut series = Vec::new();
+        let mut next_step = 0;
+        for (run, mut evaluated) in stale.into_iter().zip(runs) {
+            evaluated.sort_by(S::compare_labels);
+            series = join(join(series, reused(next_step..run.start)), evaluated);
+            next_step = run.end;
+        }
+        series = join(series, reused(next_step..steps.steps()));
+
         // The copy is made before the cache evicts anything.
-        let bytes = heap_bytes(series);
+        let bytes = heap_bytes(&series);
         let mut copying = budget.reservation();
         if !has_warnings && copying.add(bytes).is_ok() {
-            let Lookup { cache, key, steps, versions, .. } = self;
-            let bytes = bytes + key.text.len() + 2 * size_of::<SourceVersion>() * versions.len();
-            let entry = Entry { steps, versions, series: Box::new(series.clone()), infos: infos.clone() };
-            cache.entries.insert(key, Arc::new(entry), bytes);
+            let bytes = bytes + lookup.key.text.len() + version.heap_bytes();
+            let entry = Entry { steps, version, series: Box::new(series.clone()), infos: infos.clone() };
+            lookup.cache.entries.insert(lookup.key.clone(), Arc::new(entry), bytes);
         }
-        Ok(())
+        Ok(series)
     }
 
-    /// Drops the entry of a query whose values turned out to depend on its whole range. Returns whether steps were omitted
-    /// from [`Lookup::remaining`], in which case the caller must evaluate the query again.
-    pub fn abandon(self) -> bool {
-        self.cache.entries.remove(&self.key);
-        self.reused > 0
+    /// Drops the entry of a query whose values turned out to depend on its whole range.
+    pub fn abandon(self) {
+        self.lookup.cache.entries.remove(&self.lookup.key);
     }
+}
+
+/// Appends the samples of `later` to the series of `earlier` with the same labels. Both are sorted by labels.
+fn join<S: CachedSeries>(earlier: Vec<S>, later: impl IntoIterator<Item = S>) -> Vec<S> {
+    let mut later = later.into_iter().peekable();
+    if later.peek().is_none() {
+        return earlier;
+    }
+    if earlier.is_empty() {
+        return later.collect();
+    }
+    let pairs = earlier.into_iter().merge_join_by(later, S::compare_labels);
+    pairs.map(|pair: EitherOrBoth<S>| pair.reduce(S::followed_by)).collect()
+}
+
+fn heap_bytes<S: CachedSeries>(all: &[S]) -> usize {
+    all.iter().map(|one| size_of::<S>() + one.heap_bytes()).sum()
 }

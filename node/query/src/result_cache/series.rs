@@ -1,12 +1,14 @@
-//! The series of PromQL and LogQL results, as the cache cuts and joins them.
+//! The series of PromQL, LogQL and TraceQL results, as the cache cuts and joins them.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use oteld_logql::Samples;
 use oteld_logql::view::log_labels_bytes;
 use oteld_promql::MatrixSeries;
 use oteld_query_foundation::labels::cancellable_cmp;
+use oteld_traceql::OperandSeries;
 
 use super::NANOS_PER_MS;
 
@@ -75,5 +77,32 @@ impl CachedSeries for Samples {
 
     fn heap_bytes(&self) -> usize {
         log_labels_bytes(&self.labels) + size_of_val(&self.values[..])
+    }
+}
+
+impl CachedSeries for OperandSeries {
+    fn compare_labels(&self, other: &Self) -> Ordering {
+        self.compare_keys(other)
+    }
+
+    fn slice(&self, time_ms: &Range<i64>) -> Option<Self> {
+        let [start, end] =
+            [time_ms.start, time_ms.end].map(|ms| (ms as u64).saturating_mul(NANOS_PER_MS as u64));
+        let samples =
+            BTreeMap::from_iter(self.series.samples.range(start..end).map(|(time, value)| (*time, *value)));
+        let exemplars = within(&self.series.exemplars, time_ms, |(unix_nano, _)| {
+            (unix_nano / NANOS_PER_MS as u64) as i64
+        });
+        (!samples.is_empty()).then(|| self.with_samples(samples, exemplars))
+    }
+
+    fn followed_by(mut self, mut later: Self) -> Self {
+        self.series.samples.append(&mut later.series.samples);
+        append(&mut self.series.exemplars, later.series.exemplars);
+        self
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.bytes()
     }
 }

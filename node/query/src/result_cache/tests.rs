@@ -1,46 +1,50 @@
-//! Compares cached results with fresh ones while a real store receives writes, flushes, compacts and expires rows.
+//! Compares cached results with fresh ones while three replicas receive writes at different times, flush, compact, delete and
+//! expire rows.
 
-use std::ops::Range;
+mod replicas;
 
-use oteld_columnar::model::identity::{series_id, stream_id};
-use oteld_columnar::model::{
-    LogRecord, LogRow, Metric, MetricKind, MetricRow, Point, PointValue, RequestId, Resource, Rows, Scope,
-    Series, Shard, Stream, Temporality,
-};
+use std::fmt::Debug;
+use std::time::Duration;
+
+use oteld_columnar::scan::DeletionMatcher;
 use oteld_env::Random;
 use oteld_logql::{self as logql, Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_promql::{Data, Execution, LOOKBACK_MS, MatrixSeries, Plan, QueryOutput};
-use oteld_query_foundation::{LeafContext, Limits};
-use oteld_query_testing::{START, TestStore, pick};
-use oteld_store::Floors;
+use oteld_query_foundation::Limits;
+use oteld_query_testing::{START, pick};
+use oteld_traceql::metrics::Intervals;
+use oteld_traceql::{self as traceql, MetricsExecution, MetricsRound};
 
 use super::*;
-use crate::Request;
+use replicas::{Reader, Replicas};
 
 const MINUTE_MS: i64 = 60_000;
-const COUNTER: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Cumulative };
-const DELTA: MetricKind = MetricKind::Sum { monotonic: true, temporality: Temporality::Delta };
+const DELETION_MATCHER: DeletionMatcher = crate::deletion::match_rows;
 
-const PROMQL: [&str; 8] = [
+const PROMQL: [&str; 9] = [
     "level",
     "sum by (job) (increase(jobs_total[10m]))",
     "max_over_time(level[1h] offset 2h) - level",
     "level offset -30m",
     "topk(1, max_over_time(sum by (job) (level)[1h:7m]))",
+    "max_over_time(max_over_time(level[40m:37m])[50m:23m])",
     "absent(level{job='b'})",
     "level smoothed offset 30s",
     "max(increase(jobs_total[step() * 2] smoothed offset -30s))",
 ];
-const LOGQL: [&str; 2] = [
+const LOGQL: [&str; 3] = [
     "sum by (service_name) (count_over_time({service_name=~`.+`}[20m]))",
     "rate({service_name=`a`}[5m] offset 1h)",
+    "topk(1, sum by (service_name) (count_over_time({service_name=~`.+`}[1m])))",
 ];
-
-struct World {
-    data: TestStore,
-    random: Random,
-    cache: Arc<ResultCache>,
-}
+const TRACEQL: [&str; 6] = [
+    "{} | rate()",
+    "{} | count_over_time() by (name)",
+    "{ duration > 900ms } | count_over_time() by (name) | topk(2)",
+    "{} | quantile_over_time(duration, 0.5, 0.9) by (resource.service.name)",
+    "{} | histogram_over_time(duration)",
+    "({ name = `op1` } | count_over_time()) / ({} | count_over_time())",
+];
 
 fn nanos(minute: i64) -> u64 {
     START + (minute * MINUTE_MS * NANOS_PER_MS) as u64
@@ -51,79 +55,51 @@ fn steps(first_minute: i64, last_minute: i64) -> Timeline {
     Timeline { start_ms, end_ms, step_ms: 5 * MINUTE_MS }
 }
 
-impl World {
-    async fn new(seed: u64) -> Self {
-        World {
-            data: TestStore::open(Some(logql::LEVEL_CLASSIFIER)).await,
-            random: Random::from_seed(seed),
-            cache: Arc::new(ResultCache::new(8 << 20)),
-        }
+fn promql_query(text: &str, steps: Timeline) -> Option<RangeQuery> {
+    Plan::range(text, steps, LOOKBACK_MS, &Limits::default()).unwrap().range_query(text)
+}
+
+fn logql_plan(text: &str, steps: Timeline) -> logql::Plan {
+    let [start_unix_nano, end_unix_nano, step_nanos] =
+        [steps.start_ms, steps.end_ms, steps.step_ms].map(|ms| (ms * NANOS_PER_MS) as u64);
+    let kind = QueryTime::Range { start_unix_nano, end_unix_nano, step_nanos };
+    let parameters = QueryParameters { kind, limit: 1, direction: Direction::Forward };
+    logql::plan(text, parameters, &Limits::default()).unwrap()
+}
+
+fn traceql_execution(text: &str, steps: Timeline) -> MetricsExecution {
+    let [start, end, step] =
+        [steps.start_ms, steps.end_ms, steps.step_ms].map(|ms| (ms * NANOS_PER_MS) as u64);
+    let intervals = Intervals::aligned(start..end, step, usize::MAX).unwrap();
+    MetricsExecution::new(traceql::parse_metrics(text, usize::MAX).unwrap(), intervals, 0)
+}
+
+/// Queries through a cache.
+struct Front<'a> {
+    cache: &'a Arc<ResultCache>,
+    reader: Reader,
+}
+
+impl Front<'_> {
+    async fn refresh(&self, query: RangeQuery) -> Refresh {
+        let lookup = self.cache.lookup(&Tenant::default(), query).await;
+        let changes = self.reader.run(lookup.changes_request());
+        lookup.validate(oteld_query_foundation::Merge::merge_all(changes))
     }
 
-    /// Writes a gauge, a counter, a delta sum and a log record for each minute. Existing points may be superseded.
-    async fn write(&self, job: &str, minutes: Range<i64>) {
-        let tenant = Tenant::default();
-        let request = RequestId(self.random.next_u128());
-        let resource = Arc::new(Resource {
-            attributes: [("service.name", job)].into_iter().collect(),
-            ..Resource::default()
-        });
-        let scope = Arc::new(Scope::default());
-        let mut points = Vec::new();
-        for (name, kind) in [("level", MetricKind::Gauge), ("jobs", COUNTER), ("events", DELTA)] {
-            let (unit, description, metadata, attributes) = Default::default();
-            let metric = Arc::new(Metric { name: name.into(), unit, description, kind, metadata });
-            let id = series_id(&tenant, &resource, &scope, &metric, &attributes);
-            let series =
-                Arc::new(Series { id, resource: resource.clone(), scope: scope.clone(), metric, attributes });
-            points.extend(minutes.clone().map(|minute| {
-                let value = PointValue::Int(self.random.in_range(0..1000) as i64);
-                let point = Point {
-                    time_unix_nano: nanos(minute),
-                    start_time_unix_nano: nanos(minute - minute % 100) - 1_000_000_000,
-                    flags: 0,
-                    value,
-                    exemplars: Vec::new(),
-                };
-                MetricRow { series: series.clone(), point }
-            }));
-        }
-        let stream = Arc::new(Stream { id: stream_id(&tenant, &resource, &scope), resource, scope });
-        let log = |(minute, ordinal)| {
-            let record =
-                LogRecord { time_unix_nano: nanos(minute), body: "line".into(), ..LogRecord::default() };
-            LogRow { stream: stream.clone(), request, ordinal, record }
-        };
-        for rows in [Rows::Metrics(points), Rows::Logs(minutes.zip(0..).map(log).collect())] {
-            self.data.append(request, [(Shard(0), rows)]).await;
-        }
-    }
-
-    fn leaf<R: Request>(&self, request: R) -> R::Reply {
-        let scan = &self.data.store.pin();
-        let shards = Arc::new([Shard(0)].into());
-        let budget = &ScanBudget::unlimited();
-        request
-            .execute(&LeafContext {
-                scan,
-                tenant: Tenant::default(),
-                shards,
-                budget,
-                limits: &Limits::default(),
-            })
-            .unwrap()
-    }
-
-    fn lookup(&self, query: RangeQuery) -> Lookup {
-        let reply = self.leaf(query.versions_request());
-        self.cache.lookup(&Tenant::default(), query, reply)
+    async fn cached<S: CachedSeries>(
+        &self,
+        query: RangeQuery,
+        evaluate: impl Fn(Timeline) -> Vec<S>,
+    ) -> Vec<S> {
+        complete(self.refresh(query).await, evaluate, false)
     }
 
     fn promql(&self, text: &str, steps: Timeline) -> QueryOutput {
         let limits = Limits::default();
         let mut execution = Execution::new(Plan::range(text, steps, LOOKBACK_MS, &limits).unwrap());
-        let reply = self.leaf(execution.request().unwrap());
-        execution.advance(vec![reply], &limits, &ScanBudget::unlimited()).unwrap().unwrap()
+        let replies = self.reader.run(execution.request().unwrap());
+        execution.advance(replies, &limits, &ScanBudget::unlimited()).unwrap().unwrap()
     }
 
     fn matrix(&self, text: &str, steps: Timeline) -> Vec<MatrixSeries> {
@@ -137,112 +113,178 @@ impl World {
 
     fn logql(&self, plan: &logql::Plan) -> Vec<logql::Samples> {
         let logql::Plan::Metric(plan) = plan else { unreachable!() };
-        let reply = self.leaf(plan.request().unwrap());
-        let result = plan.finish(vec![reply], &Limits::default(), &ScanBudget::unlimited());
+        let replies = self.reader.run(plan.request().unwrap());
+        let result = plan.finish(replies, &Limits::default(), &ScanBudget::unlimited());
         let Ok(QueryResult::Matrix(series)) = result else { unreachable!() };
         series
     }
 
+    fn traceql(&self, mut execution: MetricsExecution) -> MetricsExecution {
+        while let Some(MetricsRound::Series(request)) = execution.request() {
+            let replies = self.reader.run(*request);
+            execution.receive_series(&replies, &Limits::default(), &ScanBudget::unlimited()).unwrap();
+        }
+        execution
+    }
+
     /// Asserts that every query has the same result with and without the cache.
-    fn compare(&self, steps: Timeline) {
+    async fn compare(&self, steps: Timeline) {
         for text in PROMQL {
-            let lookup = self.lookup(range_query(text, steps).unwrap());
-            let remaining = self.matrix(text, lookup.remaining());
-            assert_eq!(complete(lookup, remaining, false), self.matrix(text, steps), "{text}");
+            let cached =
+                self.cached(promql_query(text, steps).unwrap(), |steps| self.matrix(text, steps)).await;
+            assert_same(&cached, &self.matrix(text, steps), text);
         }
         for text in LOGQL {
-            let [start_unix_nano, end_unix_nano, step_nanos] =
-                [steps.start_ms, steps.end_ms, steps.step_ms].map(|ms| (ms * NANOS_PER_MS) as u64);
-            let kind = QueryTime::Range { start_unix_nano, end_unix_nano, step_nanos };
-            let mut plan = logql::plan(
+            let plan = logql_plan(text, steps);
+            let evaluate = |steps| self.logql(&plan.restricted_to(steps));
+            assert_same(
+                &self.cached(plan.range_query(text).unwrap(), evaluate).await,
+                &self.logql(&plan),
                 text,
-                QueryParameters { kind, limit: 1, direction: Direction::Forward },
-                &Limits::default(),
-            )
-            .unwrap();
-            let expected = self.logql(&plan);
-            let lookup = self.lookup(plan.range_query(text).unwrap());
-            plan.start_at(lookup.remaining().start_ms);
-            assert_eq!(complete(lookup, self.logql(&plan), false), expected, "{text}");
+            );
         }
+        for text in TRACEQL {
+            let mut execution = traceql_execution(text, steps);
+            let evaluate = |steps| self.traceql(execution.restricted_to(steps)).into_operands();
+            let operands = self.cached(execution.range_query().unwrap(), evaluate).await;
+            execution.receive_operands(operands, &Limits::default()).unwrap();
+            let [cached, fresh] = [execution, self.traceql(traceql_execution(text, steps))]
+                .map(|execution| execution.finish(&Limits::default(), &ScanBudget::unlimited()).unwrap());
+            assert_same(&cached.series, &fresh.series, text);
+            assert_eq!(cached.has_spans, fresh.has_spans, "{text}");
+        }
+    }
+
+    /// Counts the log records of each step. Returns the first and the last minute of each run that was evaluated.
+    async fn evaluated_minutes(&self, has_warnings: bool) -> Vec<(i64, i64)> {
+        let text = "sum(count_over_time({service_name=~`.+`}[5m]))";
+        let plan = logql_plan(text, steps(100, 600));
+        let refresh = self.refresh(plan.range_query(text).unwrap()).await;
+        let minute = |time_ms| (time_ms - steps(0, 0).start_ms) / MINUTE_MS;
+        let runs =
+            refresh.stale_steps().iter().map(|run| (minute(run.start_ms), minute(run.end_ms))).collect();
+        complete(refresh, |steps| self.logql(&plan.restricted_to(steps)), has_warnings);
+        runs
     }
 }
 
-fn range_query(text: &str, steps: Timeline) -> Option<RangeQuery> {
-    Plan::range(text, steps, LOOKBACK_MS, &Limits::default()).unwrap().range_query(text)
+fn complete<S: CachedSeries>(
+    refresh: Refresh,
+    evaluate: impl Fn(Timeline) -> Vec<S>,
+    has_warnings: bool,
+) -> Vec<S> {
+    let runs = refresh.stale_steps().into_iter().map(evaluate).collect();
+    let evaluation = Evaluation { runs, infos: &mut BTreeSet::new(), has_warnings };
+    refresh.complete(evaluation, &ScanBudget::unlimited()).unwrap()
 }
 
-fn complete<S: CachedSeries>(lookup: Lookup, mut series: Vec<S>, has_warnings: bool) -> Vec<S> {
-    let evaluation = Evaluation { series: &mut series, infos: &mut BTreeSet::new(), has_warnings };
-    lookup.complete(evaluation, &ScanBudget::unlimited()).unwrap();
-    series
+fn assert_same<S: PartialEq + Debug>(cached: &[S], fresh: &[S], text: &str) {
+    let difference = cached.iter().zip(fresh).find(|(cached, fresh)| cached != fresh);
+    assert!(difference.is_none() && cached.len() == fresh.len(), "{text}: {difference:?}");
+}
+
+fn cache() -> Arc<ResultCache> {
+    Arc::new(ResultCache::new(32 << 20))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cache_is_consistent_under_writes_compaction_and_retention() {
+async fn cached_results_equal_fresh_ones_on_any_replica() {
     for seed in 0..4 {
-        let world = World::new(seed).await;
+        let random = &Random::from_seed(seed);
+        let cache = &cache();
+        let mut replicas = Replicas::new(seed).await;
         let mut now = 900;
         let mut floor = 0;
-        world.write("a", 1..now).await;
-        world.data.store.flush().await.unwrap();
-        for version in 1..40 {
-            let late = world.random.in_range(1..now as u64) as i64;
-            match world.random.in_range(0..8) {
-                0 => world.write(pick(&world.random, &["a", "b"]), late..late + 3).await,
-                1 | 2 => world.data.store.flush().await.unwrap(),
-                3 => world.data.store.compact().await.unwrap(),
-                4 => {
-                    floor += 70;
-                    let everyone = Signal::ALL.map(|signal| (signal, nanos(floor))).into();
-                    world
-                        .data
-                        .store
-                        .raise_floors(Floors { everyone, version, ..Floors::default() })
-                        .await
-                        .unwrap();
-                }
-                _ => {
-                    world.write("a", now..now + 15).await;
-                    now += 15;
+        replicas.write("a", 1..now, 2).await;
+        for _ in 0..30 {
+            for _ in 0..pick(random, &[1, 1, 2, 9]) {
+                let late = random.in_range(1..now as u64) as i64;
+                match random.in_range(0..16) {
+                    // A write that reaches one replica is not acknowledged, but appears when a read spreads it.
+                    0..5 => {
+                        replicas.write(pick(random, &["a", "b"]), late..late + 3, pick(random, &[1, 2])).await
+                    }
+                    5 | 6 => replicas.any().flush().await.unwrap(),
+                    7 => replicas.any().compact().await.unwrap(),
+                    8 | 9 => replicas.pull_any().await,
+                    10 => replicas.delete("a", late..late + 20).await,
+                    11 => {
+                        floor += 40;
+                        replicas.expire(floor).await;
+                    }
+                    _ => {
+                        replicas.write("a", now..now + 15, 2).await;
+                        now += 15;
+                    }
                 }
             }
-            let back = pick(&world.random, &[0, 0, 0, 0, 100]);
-            world.compare(steps(now - 720 - back, now - back + pick(&world.random, &[0, 2])));
+            let back = pick(random, &[0, 0, 0, 0, 100]);
+            let front = Front { cache, reader: replicas.reader().await };
+            front.compare(steps(now - 720 - back, now - back + pick(random, &[0, 2]))).await;
         }
-        let CacheUsage { reused_steps, evaluated_steps, .. } = world.cache.usage();
-        assert!(4 * reused_steps > evaluated_steps, "{reused_steps} reused, {evaluated_steps} evaluated");
+        let CacheUsage { reused_steps, evaluated_steps, .. } = cache.usage();
+        assert!(reused_steps > evaluated_steps, "{reused_steps} reused, {evaluated_steps} evaluated");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_steps_from_the_first_change_are_evaluated_again() {
-    let world = World::new(0).await;
-    world.write("a", 1..600).await;
-    world.data.store.flush().await.unwrap();
-    let first_evaluated = |has_warnings| {
-        let lookup = world.lookup(range_query("level", steps(100, 600)).unwrap());
-        let remaining = lookup.remaining();
-        complete(lookup, world.matrix("level", remaining), has_warnings);
-        (remaining.start_ms - steps(0, 0).start_ms) / MINUTE_MS
+async fn only_the_steps_whose_rows_changed_are_evaluated_again() {
+    let cache = &cache();
+    let mut replicas = Replicas::new(0).await;
+    replicas.write("a", 1..600, 3).await;
+    let evaluated = async |replicas: &mut Replicas, has_warnings| {
+        replicas.synchronize().await;
+        Front { cache, reader: replicas.reader().await }.evaluated_minutes(has_warnings).await
     };
-    assert_eq!([true, false].map(first_evaluated), [100, 100], "a partial result is not stored");
-    assert_eq!(first_evaluated(false), 600);
-    world.write("b", 400..401).await;
+    assert_eq!(evaluated(&mut replicas, true).await, [(100, 600)]);
+    assert_eq!(evaluated(&mut replicas, false).await, [(100, 600)], "a partial result is not stored");
+    for _ in 0..9 {
+        replicas.any().flush().await.unwrap();
+        replicas.any().compact().await.unwrap();
+        assert_eq!(evaluated(&mut replicas, false).await, [], "whichever replicas serve the shards");
+    }
+
+    replicas.write("b", [203, 598].into_iter(), 2).await;
     assert_eq!(
-        [false, false].map(first_evaluated),
-        [395, 600],
-        "a point can hide those of the 7.5 minutes before it"
+        evaluated(&mut replicas, false).await,
+        [(205, 205), (600, 600)],
+        "one request with a late row"
     );
-    world.write("b", 10..11).await;
-    assert_eq!(first_evaluated(false), 600, "the write precedes the range");
+    replicas.write("b", 10..11, 2).await;
+    assert_eq!(evaluated(&mut replicas, false).await, [], "the write precedes the range");
+    replicas.delete("a", 301..309).await;
+    assert_eq!(evaluated(&mut replicas, false).await, [(305, 310)]);
+    replicas.expire(108).await;
+    assert_eq!(evaluated(&mut replicas, false).await, [(100, 110)]);
+    assert_eq!(evaluated(&mut replicas, false).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_queries_share_an_evaluation() {
+    let mut replicas = Replicas::new(0).await;
+    replicas.write("a", 1..600, 3).await;
+    let front = Front { cache: &cache(), reader: replicas.reader().await };
+    let query = || promql_query("level", steps(100, 600)).unwrap();
+    for is_cancelled in [true, false] {
+        let first = front.refresh(query()).await;
+        let mut second = std::pin::pin!(front.refresh(query()));
+        assert!(tokio::time::timeout(Duration::ZERO, &mut second).await.is_err(), "it waits for the first");
+        if is_cancelled {
+            drop(first);
+        } else {
+            complete(first, |steps| front.matrix("level", steps), false);
+        }
+        assert_eq!(second.await.stale_steps().len(), usize::from(is_cancelled));
+    }
+    assert!(front.cache.running.lock().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_whose_steps_depend_on_their_range_are_recognized() {
-    let world = World::new(0).await;
+    let mut replicas = Replicas::new(0).await;
     let steps = steps(100, 600);
-    world.write("a", 1..600).await;
+    replicas.write("a", 1..600, 3).await;
+    let front = Front { cache: &cache(), reader: replicas.reader().await };
     for text in [
         "level @ end()",
         "level * on (job) target_info",
@@ -252,7 +294,7 @@ async fn queries_whose_steps_depend_on_their_range_are_recognized() {
         "level - start()",
         "level / step()",
     ] {
-        assert!(range_query(text, steps).is_none(), "{text}");
+        assert!(promql_query(text, steps).is_none(), "{text}");
     }
     for text in [
         "events_total",
@@ -260,6 +302,15 @@ async fn queries_whose_steps_depend_on_their_range_are_recognized() {
         "rate(events_total[5m])",
         "sum(last_over_time(events_total[5m]))",
     ] {
-        assert!(world.promql(text, steps).is_range_dependent, "{text}");
+        assert!(front.promql(text, steps).is_range_dependent, "{text}");
+    }
+    for text in [
+        "{} >> {} | rate()",
+        "{} | rate() by (trace:rootService)",
+        "{ trace:duration > 1s } | rate()",
+        "{} | rate() by (name) | bottomk(1)",
+        "{} | compare({ status = error })",
+    ] {
+        assert!(traceql_execution(text, steps).range_query().is_none(), "{text}");
     }
 }

@@ -2,19 +2,24 @@
 
 use std::vec;
 
+use oteld_columnar::model::Signal;
 use oteld_columnar::scan::ScanBudget;
+use oteld_query_foundation::timeline::{RangeQuery, Timeline};
 use oteld_query_foundation::{Limits, QueryError};
 
-use super::ast::{Aggregation, MetricsQuery, SeriesExpr, SeriesStage};
+use super::ast::{Aggregation, Field, MetricsQuery, SeriesExpr, SeriesStage};
 use super::compare::{CompareReply, CompareRequest};
+use super::filter::Filter;
 use super::metrics::{Intervals, MetricsReply, MetricsRequest};
 use super::series::{NAME_LABEL, Series, check_totals};
-use super::series_builder::SeriesBuilder;
+use super::series_builder::{OperandSeries, SeriesBuilder};
 use super::series_operators::{combine, filter, limit_exemplars};
 use super::slices::Slices;
 
 /// Upper bound on the exemplars of a result, regardless of the request.
 const EXEMPLARS_MAX: usize = 1000;
+
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// A running metrics query. The caller sends each [`request`](Self::request) to all shards and passes the replies
 /// back, until no request remains.
@@ -92,6 +97,76 @@ impl MetricsExecution {
             },
         };
         MetricsExecution { intervals, state, inspected_traces: 0 }
+    }
+
+    /// Describes the query to the result cache. Returns `None` if its intervals are not whole milliseconds, or depend on
+    /// other spans than their own: in `compare()`, with whole traces or a semi-join, and in `bottomk` of counts. Blocking,
+    /// because it compiles regular expressions.
+    pub fn range_query(&self) -> Option<RangeQuery> {
+        let State::Series(state) = &self.state else { return None };
+        let is_local = |aggregation: &Aggregation| {
+            aggregation.of.clone().subqueries().is_empty()
+                && !aggregation.by.iter().chain(&aggregation.field).any(Field::is_trace_level)
+                && Filter::new(&aggregation.of).is_ok_and(|filter| !filter.needs_whole())
+        };
+        if !state.builders.iter().all(|(_, builder)| builder.accepts_slices())
+            || !state.aggregations.iter().all(is_local)
+        {
+            return None;
+        }
+        let whole_ms =
+            |nanos: u64| nanos.is_multiple_of(NANOS_PER_MS).then_some((nanos / NANOS_PER_MS) as i64);
+        let Intervals { step_nanos, count, .. } = self.intervals;
+        let steps = Timeline {
+            start_ms: whole_ms(self.intervals.end_unix_nano(0))?,
+            end_ms: whole_ms(self.intervals.end_unix_nano(count - 1))?,
+            step_ms: whole_ms(step_nanos)?,
+        };
+        let text = format!("{:?} {:?} {}", state.aggregations, state.expression, state.exemplars_max > 0);
+        let time = self.intervals.time_unix_nano();
+        Some(RangeQuery { signal: Signal::Traces, text, steps, time_unix_nano: time.start + 1..time.end })
+    }
+
+    /// Returns a new execution for the intervals that end at `steps`.
+    ///
+    /// # Panics
+    /// If the query has no [`Self::range_query`].
+    #[must_use]
+    pub fn restricted_to(&self, steps: Timeline) -> Self {
+        let State::Series(SeriesState { aggregations, expression, exemplars_max, .. }) = &self.state else {
+            panic!("a comparison has no steps")
+        };
+        let step_nanos = self.intervals.step_nanos;
+        let start_unix_nano = steps.start_ms as u64 * NANOS_PER_MS - step_nanos;
+        let intervals = Intervals { start_unix_nano, step_nanos, count: steps.steps() as u32 };
+        let query = MetricsQuery::Series {
+            aggregations: aggregations.clone(),
+            expression: expression.clone(),
+            exemplars_max: None,
+        };
+        MetricsExecution::new(query, intervals, *exemplars_max)
+    }
+
+    /// Returns the series that the replies have yielded, for [`Self::receive_operands`] of another execution.
+    pub fn into_operands(self) -> Vec<OperandSeries> {
+        let State::Series(state) = self.state else { return Vec::new() };
+        let builders = state.builders.into_iter().enumerate();
+        builders.flat_map(|(operand, (_, builder))| builder.into_operand_series(operand)).collect()
+    }
+
+    /// Takes the series for all intervals, instead of any replies. The caller has charged them.
+    ///
+    /// # Errors
+    /// Fails if the series or sample limit is exceeded.
+    ///
+    /// # Panics
+    /// If the series are of another query.
+    pub fn receive_operands(&mut self, all: Vec<OperandSeries>, limits: &Limits) -> Result<(), QueryError> {
+        let State::Series(state) = &mut self.state else { panic!("a comparison has no operands") };
+        state.has_spans = !all.is_empty();
+        state.current = state.aggregations.len();
+        all.into_iter()
+            .try_for_each(|series| state.builders[series.operand].1.add_operand_series(series, limits))
     }
 
     /// Returns the next request; `None` if all replies have been received.

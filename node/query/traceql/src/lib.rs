@@ -54,4 +54,5 @@ pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
 pub use parser::{parse, parse_metrics, parse_unfinished};
 pub use search::{SearchReply, SearchRequest, SpanSummary, TraceSummary};
+pub use series_builder::OperandSeries;
 pub use span_scan::collect_traces;

@@ -122,7 +122,7 @@ impl<'a> GroupAggregates<'a> {
         series_bytes(labels, self.by_interval.len())
     }
 
-    /// Builds the series with one of the [`Self::ordinals`]. It has a sample in each interval that has spans.
+    /// Builds the series with one of the [`Self::ordinals`]. It has a sample in each interval in which it has spans.
     pub(super) fn series(&self, ordinal: i32) -> Series {
         match &self.query.function {
             MetricsFunction::Quantiles(quantiles) => {
@@ -132,7 +132,8 @@ impl<'a> GroupAggregates<'a> {
             }
             MetricsFunction::Histogram => {
                 let bound = AnyValue::Double(f64::from(ordinal).exp2() / self.unit);
-                let samples = self.values(|summary| summary.count_of_power(ordinal) as f64);
+                let mut samples = self.values(|summary| summary.count_of_power(ordinal) as f64);
+                samples.retain(|_, count| *count > 0.0);
                 Series::new(self.labels_with("__bucket", bound), samples)
             }
             _ => Series::new(self.series_labels(), self.values(|summary| self.value(summary))),
@@ -184,7 +185,7 @@ impl<'a> GroupAggregates<'a> {
             let time = self.intervals.end_unix_nano(*index);
             let mut samples = series.iter_mut().filter_map(|one| Some((*one.samples.get(&time)?, one)));
             let highest = match self.query.function {
-                MetricsFunction::Histogram => samples.rfind(|(count, _)| *count > 0.0),
+                MetricsFunction::Histogram => samples.next_back(),
                 _ => samples.max_by(|a, b| a.0.total_cmp(&b.0)),
             };
             let Some((sample, one)) = highest else { continue };

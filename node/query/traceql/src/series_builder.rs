@@ -2,6 +2,7 @@
 //!
 //! Invariant: after the stage that follows the function, the series do not depend on how the intervals were sliced.
 
+use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use oteld_query_foundation::vectorized::{RankedSample, Ranking};
 use oteld_query_foundation::{Limits, QueryError};
 
 use super::ast::{Aggregation, MetricsFunction, SeriesStage};
-use super::metrics::{self, Group, Intervals, MetricsReply};
+use super::metrics::{self, Exemplar, Group, Intervals, MetricsReply};
 use super::series::{GroupAggregates, SAMPLE_BYTES, Series, check_size, check_totals};
 
 #[derive(Debug)]
@@ -23,8 +24,39 @@ pub(super) struct SeriesBuilder {
     /// By group and [ordinal](GroupAggregates::ordinals). Zeros are added at the end, when all groups are known.
     series: BTreeMap<(Group, i32), Series>,
     sample_count: usize,
-    /// For `topk` of counts, the first `k` groups. Ties go to the earlier series, so only their zeros can rank.
-    first_groups: BTreeSet<Group>,
+    /// For `topk` of counts, the groups that are among the first `k` of some interval, with a zero in those intervals. Ties go
+    /// to the earlier series, so only the zeros of the first `k` of all these groups can rank.
+    first_groups: BTreeMap<Group, Series>,
+}
+
+/// A series of one operand of a metrics query, before zeros are added and operators are applied. Each of its samples depends
+/// only on the spans of its own interval.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OperandSeries {
+    pub(super) operand: usize,
+    group: Group,
+    /// `None` if the series only marks one of the first groups.
+    ordinal: Option<i32>,
+    pub series: Series,
+}
+
+impl OperandSeries {
+    /// Orders series by their identity, which is the same for any intervals.
+    pub fn compare_keys(&self, other: &Self) -> Ordering {
+        (self.operand, &self.group, self.ordinal).cmp(&(other.operand, &other.group, other.ordinal))
+    }
+
+    /// Returns a series with the same identity and labels, but other contents.
+    #[must_use]
+    pub fn with_samples(&self, samples: BTreeMap<u64, f64>, exemplars: Vec<(u64, Exemplar)>) -> Self {
+        let series = Series { labels: self.series.labels.clone(), samples, exemplars };
+        OperandSeries { group: self.group.clone(), series, ..*self }
+    }
+
+    /// Estimates the memory size in bytes.
+    pub fn bytes(&self) -> usize {
+        group_bytes(&self.group) + self.series.bytes() + size_of_val(&self.series.exemplars[..])
+    }
 }
 
 /// The end of a ranking that a stage keeps.
@@ -93,11 +125,7 @@ impl SeriesBuilder {
             for (ordinal, series) in ordinals.into_iter().zip(all) {
                 self.append((group.clone(), ordinal), series, budget)?;
             }
-            if self.query.is_count() {
-                // Leaves omit empty intervals, so they cannot check the size of the result.
-                return check_size(self.series.len(), self.intervals, limits);
-            }
-            check_totals(self.series.len(), self.sample_count, limits)
+            self.check_limits(limits)
         })
     }
 
@@ -112,15 +140,27 @@ impl SeriesBuilder {
         let mut ranking = Ranking::new(k, budget);
         let sign = if end == End::Top { -1.0 } else { 1.0 };
         let sample = |step, value: f64| RankedSample { step, value, rank: sign * value };
-        let mut first_groups_left = if self.query.is_count() && end == End::Top { k } else { 0 };
+        let first_groups_max = if self.query.is_count() && end == End::Top { k } else { 0 };
+        let mut groups_by_interval = vec![0; slice.count as usize];
         // The intervals in which a count of zero could still rank at the bottom.
         let mut open = Vec::from_iter((0..slice.count).filter(|_| !self.accepts_slices()));
         metrics::merge(replies, slice, |merged| {
-            if first_groups_left > 0 {
-                first_groups_left -= 1;
-                self.offer_first_group(merged.group()?, k, budget)?;
-            }
             let by_interval = merged.by_interval;
+            let mut zeros = BTreeMap::new();
+            for (index, _) in by_interval {
+                let groups = &mut groups_by_interval[*index as usize];
+                zeros.extend((*groups < first_groups_max).then(|| (slice.end_unix_nano(*index), 0.0)));
+                *groups += 1;
+            }
+            if !zeros.is_empty() {
+                append(
+                    &mut self.first_groups,
+                    merged.group()?,
+                    Series::new(Vec::new(), zeros),
+                    group_bytes,
+                    budget,
+                )?;
+            }
             let aggregates = GroupAggregates::new(&self.query, &[], by_interval, slice);
             open.retain(|index| ranking.admits(0, sample(*index, 0.0)));
             let zeros =
@@ -139,49 +179,52 @@ impl SeriesBuilder {
             let mut series = Series::new(aggregates.series_labels(), values.collect());
             aggregates.attach_exemplars(std::slice::from_mut(&mut series), budget)?;
             self.append((group, 0), series, budget)?;
-            check_totals(self.series.len(), self.sample_count, limits)
+            self.check_limits(limits)
         })
     }
 
-    fn offer_first_group(&mut self, group: Group, k: usize, budget: &ScanBudget) -> Result<(), QueryError> {
-        let bytes = group_bytes(&group);
-        if !self.first_groups.insert(group) {
-            return Ok(());
-        }
-        if self.first_groups.len() > k {
-            self.first_groups.pop_last();
-            return Ok(());
-        }
-        Ok(budget.reserve(bytes)?)
+    /// Adds a series, or appends its samples to those of earlier slices.
+    fn append(&mut self, key: (Group, i32), series: Series, budget: &ScanBudget) -> Result<(), QueryError> {
+        self.sample_count += series.samples.len();
+        append(&mut self.series, key, series, |(group, _)| group_bytes(group), budget)
     }
 
-    /// Adds a series, or appends its samples to those of earlier slices.
-    fn append(
+    /// Returns the series that were added, as those of the operand with the index `operand`.
+    pub(super) fn into_operand_series(self, operand: usize) -> impl Iterator<Item = OperandSeries> {
+        let of_spans =
+            self.series.into_iter().map(|((group, ordinal), series)| (group, Some(ordinal), series));
+        let all = of_spans.chain(self.first_groups.into_iter().map(|(group, series)| (group, None, series)));
+        all.map(move |(group, ordinal, series)| OperandSeries { operand, group, ordinal, series })
+    }
+
+    /// Adds a result of [`Self::into_operand_series`], instead of replies. Fails if a limit is exceeded.
+    pub(super) fn add_operand_series(
         &mut self,
-        key: (Group, i32),
-        mut series: Series,
-        budget: &ScanBudget,
+        OperandSeries { group, ordinal, series, .. }: OperandSeries,
+        limits: &Limits,
     ) -> Result<(), QueryError> {
+        let Some(ordinal) = ordinal else {
+            self.first_groups.insert(group, series);
+            return Ok(());
+        };
         self.sample_count += series.samples.len();
-        match self.series.entry(key) {
-            Entry::Vacant(vacant) => {
-                budget.reserve(group_bytes(&vacant.key().0) + series.bytes())?;
-                vacant.insert(series);
-            }
-            Entry::Occupied(earlier) => {
-                budget.reserve(SAMPLE_BYTES * series.samples.len())?;
-                let earlier = earlier.into_mut();
-                // Unlike insertion, this leaves the nodes full.
-                earlier.samples.append(&mut series.samples);
-                earlier.exemplars.extend(series.exemplars);
-            }
+        self.series.insert((group, ordinal), series);
+        self.check_limits(limits)
+    }
+
+    fn check_limits(&self, limits: &Limits) -> Result<(), QueryError> {
+        if self.query.is_count() && !self.is_ranked() {
+            // Leaves omit empty intervals, so they cannot check the size of the result.
+            return check_size(self.series.len(), self.intervals, limits);
         }
-        Ok(())
+        check_totals(self.series.len(), self.sample_count, limits)
     }
 
     /// Returns the series in the order of their groups. Fails if the series, sample or memory limit is exceeded.
     pub(super) fn finish(mut self, limits: &Limits, budget: &ScanBudget) -> Result<Vec<Series>, QueryError> {
-        let mut first_groups = std::mem::take(&mut self.first_groups);
+        let k = self.ranking.map_or(0, |(_, k)| k);
+        let mut first_groups =
+            BTreeSet::from_iter(std::mem::take(&mut self.first_groups).into_keys().take(k));
         // An ungrouped count of no spans is 0, so an error ratio is defined when there are no errors.
         if self.query.by.is_empty() && self.query.field.is_none() {
             first_groups.insert(Group::new());
@@ -206,6 +249,30 @@ impl SeriesBuilder {
         list_memory.add(self.series.len() * size_of::<Series>())?;
         Ok(self.series.into_values().collect())
     }
+}
+
+/// Adds a series to `all`, or appends its samples to those of the one with the same key.
+fn append<K: Ord>(
+    all: &mut BTreeMap<K, Series>,
+    key: K,
+    mut series: Series,
+    key_bytes: impl Fn(&K) -> usize,
+    budget: &ScanBudget,
+) -> Result<(), QueryError> {
+    match all.entry(key) {
+        Entry::Vacant(vacant) => {
+            budget.reserve(key_bytes(vacant.key()) + series.bytes())?;
+            vacant.insert(series);
+        }
+        Entry::Occupied(earlier) => {
+            budget.reserve(SAMPLE_BYTES * series.samples.len())?;
+            let earlier = earlier.into_mut();
+            // Unlike insertion, this leaves the nodes full.
+            earlier.samples.append(&mut series.samples);
+            earlier.exemplars.extend(series.exemplars);
+        }
+    }
+    Ok(())
 }
 
 /// Estimates the memory size of a group in a map.

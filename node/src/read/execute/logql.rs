@@ -8,7 +8,8 @@ use oteld_query::QueryError;
 use oteld_query::logql::{self, Plan, QueryParameters, QueryResult};
 use oteld_query::result_cache::Evaluation;
 
-use super::{merge, result_cache, run, run_optional};
+use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
+use super::{merge, run, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;
 
@@ -29,22 +30,31 @@ pub(crate) async fn execute_cached<T: Send + 'static, E: From<QueryError> + Send
     tenant: &Tenant,
     options: LeafOptions,
     text: &str,
-    mut plan: Plan,
+    plan: Plan,
     respond: impl FnOnce(QueryOutcome<QueryResult>) -> Result<T, E> + Send + 'static,
 ) -> Result<T, E> {
-    let lookup = result_cache::lookup(state, tenant, plan.range_query(text), options).await?;
-    if let Some(lookup) = &lookup {
-        plan.start_at(lookup.remaining().start_ms);
-    }
-    let complete = move |mut outcome: QueryOutcome<QueryResult>| {
-        if let (Some(lookup), QueryResult::Matrix(series)) = (lookup, &mut outcome.value) {
-            let has_warnings = !outcome.incomplete.is_empty();
-            let evaluation = Evaluation { series, infos: &mut BTreeSet::new(), has_warnings };
-            lookup.complete(evaluation, &outcome.budget)?;
-        }
-        respond(outcome)
+    let Some(refresh) = result_cache::refresh(state, tenant, plan.range_query(text), options).await? else {
+        return execute(state, tenant, options, plan, respond).await;
     };
-    execute(state, tenant, options, plan, complete).await
+    let to_series = |outcome: QueryOutcome<QueryResult>| {
+        outcome.try_map(|result| match result {
+            QueryResult::Matrix(series) => Ok(series),
+            _ => Err(QueryError::wrong_reply()),
+        })
+    };
+    let evaluate = |steps, options| execute(state, tenant, options, plan.restricted_to(steps), to_series);
+    let EvaluatedRuns { outcome, budgets } =
+        evaluate_stale(state, tenant, &refresh, options, evaluate).await?;
+    let complete = move || {
+        let has_warnings = !outcome.incomplete.is_empty();
+        let budget = outcome.budget.clone();
+        let join =
+            |runs| refresh.complete(Evaluation { runs, infos: &mut BTreeSet::new(), has_warnings }, &budget);
+        let outcome = outcome.try_map(join)?;
+        drop(budgets);
+        respond(outcome.map(QueryResult::Matrix))
+    };
+    merge(state, complete).await
 }
 
 /// Runs a plan, and passes the result to `respond` on the blocking pool. In templates, `now` is the current time unless

@@ -12,11 +12,12 @@ use oteld_query::promql::rollup::Coverage;
 use oteld_query::promql::{
     Data, Execution, Matcher, MatrixSeries, Plan, QueryOutput, Timeline, is_quick_to_plan,
 };
-use oteld_query::result_cache::{Evaluation, Lookup};
+use oteld_query::result_cache::{Evaluation, Refresh};
 use oteld_query::usage::read_keys;
 use oteld_query::{Merge, QueryError};
 
-use super::{merge, result_cache, run, run_optional};
+use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
+use super::{merge, run, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;
 
@@ -55,35 +56,78 @@ pub(crate) async fn execute_cached<T: Send + 'static>(
     whole: Plan,
     respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Copy + Send + 'static,
 ) -> Result<T, QueryError> {
-    // The versions do not describe the rollups of expired points.
+    // The changes do not include the rollups of expired points.
     let cacheable = whole.range_query(&query.text).filter(|query| {
         !state.leaf_client.rollup_policy(tenant).may_read_expired(query.time_unix_nano.start)
     });
-    if let Some(lookup) = result_cache::lookup(state, tenant, cacheable, options).await? {
-        let remaining = plan(state, Query { steps: lookup.remaining(), ..query }).await?;
-        let respond = move |output, budget: Arc<ScanBudget>| {
-            complete(lookup, output, &budget)?.map(|output| respond(output, budget)).transpose()
-        };
-        if let Some(response) = execute(state, tenant, options, remaining, respond).await? {
-            return Ok(response);
+    let Some(refresh) = result_cache::refresh(state, tenant, cacheable, options).await? else {
+        return execute(state, tenant, options, whole, respond).await;
+    };
+    record_reads(state, tenant, options, &whole);
+    let options = LeafOptions { skips_usage: true, ..options };
+    let evaluate = |steps, options| {
+        let planned = (!refresh.is_whole()).then(|| plan(state, Query { steps, ..query.clone() }));
+        let whole = &whole;
+        async move {
+            let plan = if let Some(planned) = planned { planned.await? } else { whole.clone() };
+            let keep = |output, budget| {
+                Ok(QueryOutcome { budget, ..QueryOutcome::<()>::default() }.map(|()| output))
+            };
+            execute(state, tenant, options, plan, keep).await
         }
+    };
+    let EvaluatedRuns { outcome, budgets } =
+        evaluate_stale(state, tenant, &refresh, options, evaluate).await?;
+    let finish = move || {
+        let output = complete(refresh, outcome.value, &outcome.budget)?;
+        drop(budgets);
+        output.map(|output| respond(output, outcome.budget)).transpose()
+    };
+    match merge(state, finish).await? {
+        Some(response) => Ok(response),
+        None => execute(state, tenant, options, whole, respond).await,
     }
-    execute(state, tenant, options, whole, respond).await
 }
 
-/// Adds the cached steps to `output`. Returns `None` if the query must be evaluated as a whole instead.
+/// Joins the `outputs` of the stale steps with the cached ones. Returns `None` if the query must be evaluated as a whole instead.
 fn complete(
-    lookup: Lookup,
-    mut output: QueryOutput,
+    refresh: Refresh,
+    mut outputs: Vec<QueryOutput>,
     budget: &ScanBudget,
 ) -> Result<Option<QueryOutput>, QueryError> {
-    let QueryOutput { data: Data::Matrix(series), warnings, infos, is_range_dependent: false, .. } =
-        &mut output
-    else {
-        return Ok((!lookup.abandon()).then_some(output));
-    };
-    lookup.complete(Evaluation { series, infos, has_warnings: !warnings.is_empty() }, budget)?;
-    Ok(Some(output))
+    if outputs.iter().any(|output| output.is_range_dependent || !matches!(output.data, Data::Matrix(_))) {
+        let whole = outputs.pop().filter(|_| refresh.is_whole());
+        refresh.abandon();
+        return Ok(whole);
+    }
+    let mut runs = Vec::with_capacity(outputs.len());
+    let mut warnings = BTreeSet::new();
+    let mut infos = BTreeSet::new();
+    let mut samples_read = 0;
+    for output in outputs {
+        if let Data::Matrix(series) = output.data {
+            runs.push(series);
+        }
+        warnings.extend(output.warnings);
+        infos.extend(output.infos);
+        samples_read += output.samples_read;
+    }
+    let series = refresh
+        .complete(Evaluation { runs, infos: &mut infos, has_warnings: !warnings.is_empty() }, budget)?;
+    Ok(Some(QueryOutput {
+        data: Data::Matrix(series),
+        warnings,
+        infos,
+        is_range_dependent: false,
+        samples_read,
+    }))
+}
+
+/// Notes the metrics of `plan` for the usage report.
+fn record_reads(state: &ReadState, tenant: &Tenant, options: LeafOptions, plan: &Plan) {
+    if let Some(reads) = state.leaf_client.metric_reads().filter(|_| !options.skips_usage) {
+        reads.record(tenant, read_keys(plan));
+    }
 }
 
 /// Fetches the data of a plan in as many rounds as it needs, and passes the result to `respond` on the blocking pool,
@@ -95,9 +139,7 @@ pub(crate) async fn execute<T: Send + 'static>(
     mut plan: Plan,
     mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, QueryError> {
-    if let Some(reads) = state.leaf_client.metric_reads().filter(|_| !options.skips_usage) {
-        reads.record(tenant, read_keys(&plan));
-    }
+    record_reads(state, tenant, options, &plan);
     let mut warnings = use_rollups(state, tenant, options, &mut plan).await?;
     let mut execution = Execution::new(plan);
     loop {

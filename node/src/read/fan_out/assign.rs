@@ -12,6 +12,9 @@ use crate::peers::selector::Rank;
 pub(super) enum Spread {
     /// As few as cover the shards, chosen by rank. Each leaf has a fixed cost, which dominates a small query.
     Narrow,
+    /// Same as `Narrow`, but avoids the replica that joined a shard last. It received all rows as one change, whereas the
+    /// others know which ones are new.
+    Established,
     /// All replicas, with equal numbers of shards, so that a large query scans in parallel. The assignment ignores
     /// load and zones: it stays the same between queries, and so do the contents of the nodes' caches.
     Wide,
@@ -50,10 +53,16 @@ pub(super) fn assign(
         let suspicion = |member: &Member| replicas[&member.replica].rank.suspicion;
         let least = members.iter().map(suspicion).min();
         members.retain(|member| Some(suspicion(member)) == least);
+        let epochs = || members.iter().map(|member| member.since_epoch);
+        if let Some(newest) =
+            epochs().max().filter(|newest| spread == Spread::Established && epochs().min() < Some(*newest))
+        {
+            members.retain(|member| member.since_epoch < newest);
+        }
         members.iter().for_each(|member| entry(&mut replicas, member).offered.push(index));
     }
     match spread {
-        Spread::Narrow => cover(&mut shards, &mut replicas),
+        Spread::Narrow | Spread::Established => cover(&mut shards, &mut replicas),
         Spread::Wide => {
             // Most queries read one layout, so each must use all replicas.
             let layouts = shards.chunk_by(|a, b| end_of(a.0) == end_of(b.0));
@@ -128,6 +137,23 @@ mod tests {
         );
         let shards = leaves.iter().map(|(_, shards)| Vec::from_iter(shards.iter().map(|shard| shard.0)));
         assert_eq!(Vec::from_iter(shards), [vec![0, 1, 2, 7], vec![3, 4, 8], vec![5, 6, 9]]);
+    }
+
+    #[test]
+    fn an_established_replica_is_preferred_unless_it_is_suspected() {
+        let member =
+            |id: u64| Member { node: NodeId(id), replica: ReplicaId(id.into()), since_epoch: Epoch(9 - id) };
+        let chosen = |suspect: u64| {
+            let rank = |node: NodeId| Rank {
+                suspicion: (node.0 == suspect).then_some(Suspicion::Slow),
+                ..Rank::default()
+            };
+            assign(vec![(Shard(0), vec![member(1), member(2)])], Spread::Established, rank, |_| None)[0]
+                .0
+                .node
+                .0
+        };
+        assert_eq!([0, 1, 2].map(chosen), [2, 2, 1]);
     }
 
     proptest! {

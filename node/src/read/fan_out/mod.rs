@@ -151,6 +151,7 @@ impl FanOut {
             complete_ms_max: READ_BARRIER_TIMEOUT.as_millis() as u64,
             may_lack: false,
             partitions_max: 0,
+            tombstone_revision_min: options.tombstone_revision_min,
         })
     }
 }

@@ -100,6 +100,7 @@ impl SmallQueries {
             | LeafRequest::Fingerprints(_)
             | LeafRequest::Coverage(_)
             | LeafRequest::Similar(_) => Spread::Wide,
+            LeafRequest::Changes(_) => Spread::Established,
             LeafRequest::Traces(request) if request.trace_ids.len() == 1 => Spread::Narrow,
             // Every leaf would return as many lines as the whole query.
             LeafRequest::LogEntries(request) if request.query.stages.is_empty() => Spread::Narrow,
@@ -113,6 +114,10 @@ impl SmallQueries {
     /// Records the maximum cost of a request's leaves; `None` if the request failed. The limits of a query apply per
     /// node, so a request that failed on few nodes may succeed on all.
     pub(super) fn record(&self, shape: Shape, spread: Spread, cost: Option<ScanCost>) {
+        // These requests never repeat, and would only evict others.
+        if spread == Spread::Established {
+            return;
+        }
         let factor = if spread == Spread::Narrow { 1 } else { COVER_FACTOR };
         let cpu = cost.filter(|cost| cost.elapsed <= SMALL_ELAPSED_MAX).map(|cost| cost.cpu * factor);
         self.0.lock()[shape.slot()] = cpu.filter(|cpu| *cpu <= SMALL_CPU_MAX).map(|cpu| (shape, cpu));

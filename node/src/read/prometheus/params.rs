@@ -109,6 +109,7 @@ impl Params {
         Ok(LeafOptions {
             bypasses_cache,
             skips_usage: self.get("usage") == Some("false"),
+            tombstone_revision_min: 0,
             eventual,
             only_raw,
             timeout_ms: Some(requested.min(limits.timeout_ms)),

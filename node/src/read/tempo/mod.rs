@@ -26,8 +26,9 @@ use super::trace_json;
 use super::trace_proto::{self, PartialStatus, TraceByIdMetrics, TraceByIdResponse};
 use super::traces::{self, Failure, Params, list_response, mark_partial};
 use crate::read::execute;
+use crate::read::execute::result_cache::is_bypassed;
 use crate::read::json_body::{charged_body, json_response};
-use crate::read::leaf_client::{QueryOutcome, ReadState};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::RequestContext;
 
 const PROTOBUF: &str = "application/protobuf";
@@ -246,10 +247,15 @@ async fn metrics(
     is_range: bool,
 ) -> Result<Response, TempoError> {
     let now = state.env.clock.now_unix_nanos();
-    let execution =
-        read(&state, &params, move |params, limits| metrics::parse_params(params, limits, is_range, now))
-            .await?;
-    let found = execute::traceql::metrics(&state, &context.tenant()?, execution).await?;
+    let plan = move |params: &Params, limits: &Limits| {
+        let execution = metrics::parse_params(params, limits, is_range, now)?;
+        Ok((execution.range_query(), execution))
+    };
+    let (cacheable, execution) = read(&state, &params, plan).await?;
+    let options =
+        LeafOptions { bypasses_cache: is_bypassed(params.get("nocache")), ..LeafOptions::default() };
+    let found =
+        execute::traceql::metrics_cached(&state, &context.tenant()?, options, execution, cacheable).await?;
     let is_empty = found.value.series.is_empty() || !found.value.has_spans;
     let incomplete = found.incomplete.clone();
     let budget = found.budget.clone();

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use self::queue::Command;
 use self::state::{State, WriteState};
+use crate::change_log::ChangeLog;
 use crate::engine::state::FrozenMemtable;
 use crate::error::{AppendError, StoreError, lost_text};
 use crate::manifest::Manifest;
@@ -46,6 +47,7 @@ pub(crate) struct Engine {
     pub replica: ReplicaId,
     pub boot: Boot,
     pub state: Arc<Mutex<State>>,
+    pub changes: Arc<ChangeLog>,
     pub manifest: Arc<tokio::sync::Mutex<ManifestLog>>,
     pub definitions: Mutex<DefinitionCache>,
     pub queue: mpsc::Sender<Command>,
@@ -170,7 +172,11 @@ impl Engine {
             tombstones: state.tombstones.clone(),
             deletion_matcher: self.options.deletion_matcher,
             has_all_shards: false,
+            replica: self.replica,
+            boot_nonce: self.boot.nonce,
             position: state.position,
+            cursors: state.cursors.clone(),
+            changes: self.changes.clone(),
             log_partition: None,
             rows_read: state.memtable.rows_read().clone(),
         }
@@ -317,7 +323,7 @@ impl Engine {
                     });
                 }
                 // Every commit also checkpoints the cursors and the synced end of the WAL.
-                next.cursors = state.cursors.clone();
+                next.cursors = (*state.cursors).clone();
                 next.wal_end = state.wal_end;
             }
             if !change(&mut next) {

@@ -13,7 +13,7 @@ use crate::engine::examination::Examination;
 use crate::engine::log_index::LogIndex;
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestIds};
 use crate::manifest::FenceEntry;
-use crate::manifest::cursor::Cursor;
+use crate::manifest::cursor::Cursors;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::{Memtable, PartId, flush_threshold};
@@ -78,7 +78,7 @@ pub(crate) struct State {
     pub are_late_rows_flushed: bool,
     pub dropped: Arc<DroppedShards>,
     pub entries: BTreeMap<Shard, FenceEntry>,
-    pub cursors: BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>,
+    pub cursors: Arc<Cursors>,
     pub cluster: Option<u128>,
     /// The final sequence number of each earlier boot (process run), keyed by boot counter.
     pub ends: BTreeMap<u64, u64>,

@@ -1,7 +1,12 @@
 //! Replication cursors: how much of each peer's log this replica has stored (PROTOCOL, STATE).
 
-use oteld_types::LogPrefix;
+use std::collections::BTreeMap;
+
+use oteld_types::{LogPrefix, ReplicaId, Shard};
 use serde::{Deserialize, Serialize};
+
+/// The cursors of a store, by peer and shard.
+pub(crate) type Cursors = BTreeMap<ReplicaId, BTreeMap<Shard, Cursor>>;
 
 /// How much of a peer's log this store has durably replicated for one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

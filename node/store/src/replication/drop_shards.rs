@@ -68,8 +68,7 @@ impl ShardDrop<'_> {
                 },
                 move |state| {
                     let _loading = loading;
-                    state
-                        .cursors
+                    Arc::make_mut(&mut state.cursors)
                         .values_mut()
                         .for_each(|held| held.retain(|shard, _| !shards.contains(shard)));
                     // A cached id would suppress the pull of its part after a rejoin.

@@ -188,7 +188,7 @@ impl Store {
                 WriteState::Closed => return Err(StoreError::Closed),
                 WriteState::Open | WriteState::Exhausted(_) => {}
             }
-            let cursors = state.cursors.entry(peer).or_default();
+            let cursors = Arc::make_mut(&mut state.cursors).entry(peer).or_default();
             for (shard, since) in shards {
                 if cursors.entry(*shard).or_default().advance(Cursor { since: *since, held: to }) {
                     advanced.push((*shard, *since));

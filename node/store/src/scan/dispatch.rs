@@ -1,15 +1,15 @@
 //! Implements the scan interface for a [`Pin`], by passing its sources to the scans of series and of records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use oteld_columnar::model::{AnyValue, Series, Signal, SpanRow, Stream, Tenant};
+use oteld_columnar::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 use oteld_columnar::scan::{
     BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanCheckpoint,
     ScanError, ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples,
-    SourceVisitor, StorageUsage,
+    SourceVisitor, StorageUsage, Watermark,
 };
 use oteld_types::tombstone::Tombstones;
 
@@ -119,6 +119,14 @@ impl ScanMetadata for Pin {
         visit: SourceVisitor<'_>,
     ) -> Result<(), ScanError> {
         each_source(self, signal, scope, budget, visit)
+    }
+
+    fn watermarks(&self, shards: &BTreeSet<Shard>) -> Vec<Watermark> {
+        super::watermarks::watermarks(self, shards)
+    }
+
+    fn written_since(&self, signal: Signal, scope: &ScanScope, since: &[Watermark]) -> Vec<Range<u64>> {
+        super::watermarks::written_since(self, signal, scope, since)
     }
 
     fn flushed_rows(

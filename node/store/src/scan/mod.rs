@@ -4,6 +4,7 @@ mod snapshot;
 mod series;
 mod records;
 mod versions;
+mod watermarks;
 mod dispatch;
 mod deletion;
 mod usage;

@@ -11,6 +11,7 @@ use oteld_types::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::change_log::Commit;
 use crate::engine::Engine;
 use crate::engine::log_index::IndexEntry;
 use crate::engine::queue::{Command, Install, QueuedAppend, ReceivedSegments};
@@ -191,6 +192,10 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
     let _timer = engine.env.stages.time(Stage::Publish);
     let wal = wal.as_ref().expect("with_wal() restores the writer");
     let now = engine.env.clock.now_unix_nanos();
+    let commit = Commit { sequence: wal.last_sequence(), now_unix_nano: now };
+    for append in group.appends.iter().filter(|_| !oteld_env::mutant("write-not-in-change-log")) {
+        engine.changes.add_parts(&append.batch, &append.accepted, commit);
+    }
     let mut state = engine.state.lock();
     if state.is_exhausted() {
         tracing::info!("accepting appends again");
@@ -284,6 +289,8 @@ async fn install(
     let recorded = record.clone();
     let segments = segments.into_segments();
     let metas: Vec<SegmentMeta> = segments.iter().map(|segment| segment.meta.clone()).collect();
+    let commit = Commit { sequence: n, now_unix_nano: engine.env.clock.now_unix_nanos() };
+    metas.iter().for_each(|meta| engine.changes.add_segment(&meta.info, commit));
     let (file, wal_end) = {
         let wal = wal.as_ref().expect("with_wal() restores the writer");
         (wal.current(n), wal.end())

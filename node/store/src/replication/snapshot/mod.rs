@@ -282,7 +282,7 @@ impl Engine {
                     covered: own_prefix(state, start.max(last_install)),
                     replica: self.replica,
                     published: own_prefix(state, state.position),
-                    cursors: state.cursors.clone(),
+                    cursors: (*state.cursors).clone(),
                     segments: state.segments.0.clone(),
                     exports: Mutex::default(),
                     dropped: state.dropped.clone(),

@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicU64;
 
 use oteld_columnar::model::{Shard, Signal, Tenant};
 use oteld_columnar::scan::DeletionMatcher;
-use oteld_types::LogPosition;
 use oteld_types::tombstone::Tombstones;
+use oteld_types::{LogPosition, ReplicaId};
 
 use super::WriteTimes;
+use crate::change_log::ChangeLog;
+use crate::manifest::cursor::Cursors;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::PinnedBucket;
@@ -30,7 +32,13 @@ pub struct Pin {
     pub(crate) deletion_matcher: Option<DeletionMatcher>,
     /// If set, scans also read the shards that this replica has dropped or does not use.
     pub(crate) has_all_shards: bool,
+    pub(crate) replica: ReplicaId,
+    pub(crate) boot_nonce: u64,
     pub(crate) position: LogPosition,
+    /// The snapshot has all rows that they cover.
+    pub(crate) cursors: Arc<Cursors>,
+    /// Also has the changes after the snapshot.
+    pub(crate) changes: Arc<ChangeLog>,
     /// Set if log scans cover only a part of the snapshot.
     pub(crate) log_partition: Option<LogPartition>,
     /// Counts the rows read from memtables.

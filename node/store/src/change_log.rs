@@ -1,0 +1,280 @@
+//! Remembers the event times of the rows that were added at each position of the WAL (ADR 83).
+//!
+//! Invariant: for every row that was added since the store was opened, some change has its time and its shard, and a position
+//! at or after its own. Changes are merged to bound their number, which only widens them. Flushes and compactions add no rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use foldhash::HashMap;
+use oteld_columnar::batch::Batch;
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::scan::{ColumnBatch, FormatError};
+use oteld_env::bound;
+use parking_lot::Mutex;
+
+use crate::segment::SegmentInfo;
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+/// The times of single rows are read only if those of an append span more than this many seconds.
+const NARROW_SECONDS_MAX: u64 = 2;
+
+/// A list with this many changes is merged to at most half of that.
+const LIST_CHANGES_MAX: usize = 512;
+
+/// Changes are merged if the result is this many times shorter than their age. A reader that last asked that long ago then
+/// evaluates little more than it has to.
+const AGE_PER_MERGED_SECOND: u64 = 8;
+
+/// If the lists of all tenants have more changes than this, they are replaced by lists that apply to every tenant.
+const CHANGES_MAX: usize = 1 << 19;
+
+/// A superset of some shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ShardMask(u64);
+
+impl ShardMask {
+    fn of(shards: impl IntoIterator<Item = Shard>) -> Self {
+        ShardMask(shards.into_iter().fold(0, |bits, shard| bits | 1 << (shard.0 % u64::BITS)))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    /// The event times, in Unix seconds.
+    first_second: u64,
+    last_second: u64,
+    shards: ShardMask,
+    /// The WAL position within this boot.
+    sequence: u64,
+    written_second: u64,
+}
+
+impl Change {
+    fn union(self, other: Change) -> Change {
+        Change {
+            first_second: self.first_second.min(other.first_second),
+            last_second: self.last_second.max(other.last_second),
+            shards: ShardMask(self.shards.0 | other.shards.0),
+            sequence: self.sequence.max(other.sequence),
+            written_second: self.written_second.max(other.written_second),
+        }
+    }
+}
+
+/// When rows were added.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Commit {
+    /// The last WAL position of the commit, within this boot.
+    pub sequence: u64,
+    pub now_unix_nano: u64,
+}
+
+impl Commit {
+    fn change(self, first_second: u64, last_second: u64, shards: ShardMask) -> Change {
+        let written_second = self.now_unix_nano / NANOS_PER_SECOND;
+        Change { first_second, last_second, shards, sequence: self.sequence, written_second }
+    }
+}
+
+#[derive(Debug, Default)]
+struct ChangeList(Vec<Change>);
+
+impl ChangeList {
+    fn push(&mut self, change: Change) {
+        self.0.push(change);
+        let len_max = bound("changes", LIST_CHANGES_MAX);
+        let mut tolerance = 1;
+        if self.0.len() >= len_max {
+            self.0.sort_unstable_by_key(|change| change.first_second);
+            while self.0.len() > len_max / 2 {
+                self.merge_neighbours(change.written_second, tolerance);
+                tolerance *= 2;
+            }
+        }
+    }
+
+    fn merge_neighbours(&mut self, now_second: u64, tolerance: u64) {
+        self.0.dedup_by(|later, earlier| {
+            let union = earlier.union(*later);
+            let age = now_second.saturating_sub(union.written_second);
+            let is_short = union.last_second - union.first_second
+                < tolerance.saturating_mul(1 + age / AGE_PER_MERGED_SECOND);
+            if is_short {
+                *earlier = union;
+            }
+            is_short
+        });
+    }
+}
+
+/// The changes of a store since it was opened.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeLog(Mutex<Lists>);
+
+#[derive(Debug, Default)]
+struct Lists {
+    of_tenants: HashMap<(Signal, Tenant), ChangeList>,
+    /// The total length of `of_tenants`.
+    len: usize,
+    of_everyone: BTreeMap<Signal, ChangeList>,
+}
+
+impl ChangeLog {
+    /// Records the `accepted` parts of a batch. It must precede their publication.
+    pub(crate) fn add_parts(&self, batch: &Batch, accepted: &[usize], commit: Commit) {
+        let mut by_tenant = BTreeMap::<&Tenant, Vec<usize>>::new();
+        for part in accepted {
+            by_tenant.entry(&batch.parts()[*part].tenant).or_default().push(*part);
+        }
+        for (tenant, mut parts) in by_tenant {
+            parts.sort_unstable();
+            let changes = changes_of(batch, &parts, commit);
+            self.0.lock().add(batch.signal(), tenant, changes);
+        }
+    }
+
+    /// Records a received segment, as a change of every tenant. It must precede its publication.
+    pub(crate) fn add_segment(&self, info: &SegmentInfo, commit: Commit) {
+        let [first, last] =
+            [info.min_time_unix_nano, info.max_time_unix_nano].map(|time| time / NANOS_PER_SECOND);
+        let change = commit.change(first, last, ShardMask::of(info.shards.iter().copied()));
+        self.0.lock().of_everyone.entry(info.signal).or_default().push(change);
+    }
+
+    /// Returns event times, in Unix nanoseconds, that include those of all rows that were added to `shards` after the position
+    /// `sequence` of this boot. The ranges are in no order, and may overlap.
+    pub(crate) fn since(
+        &self,
+        sequence: u64,
+        signal: Signal,
+        tenant: &Tenant,
+        shards: &BTreeSet<Shard>,
+    ) -> Vec<Range<u64>> {
+        let mask = ShardMask::of(shards.iter().copied());
+        let lists = self.0.lock();
+        let own = lists.of_tenants.get(&(signal, tenant.clone()));
+        let changes = own.into_iter().chain(lists.of_everyone.get(&signal)).flat_map(|list| &list.0);
+        let newer = changes.filter(|change| change.sequence > sequence && change.shards.0 & mask.0 != 0);
+        let nanos = |second: u64| second.saturating_mul(NANOS_PER_SECOND);
+        newer.map(|change| nanos(change.first_second)..nanos(change.last_second + 1)).collect()
+    }
+}
+
+impl Lists {
+    fn add(&mut self, signal: Signal, tenant: &Tenant, changes: Vec<Change>) {
+        let list = self.of_tenants.entry((signal, tenant.clone())).or_default();
+        self.len -= list.0.len();
+        changes.into_iter().for_each(|change| list.push(change));
+        self.len += list.0.len();
+        if self.len > bound("all changes", CHANGES_MAX) {
+            self.len = 0;
+            for ((signal, _), list) in BTreeMap::from_iter(std::mem::take(&mut self.of_tenants)) {
+                let everyone = self.of_everyone.entry(signal).or_default();
+                list.0.into_iter().for_each(|change| everyone.push(change));
+            }
+        }
+    }
+}
+
+/// Returns the changes for some parts of a batch. A late row among current ones gets its own.
+fn changes_of(batch: &Batch, parts: &[usize], commit: Commit) -> Vec<Change> {
+    let headers = || parts.iter().map(|part| &batch.parts()[*part]).filter(|header| !header.rows.is_empty());
+    let shards = ShardMask::of(headers().map(|header| header.shard));
+    let Some(first) = headers().map(|header| header.min_time_unix_nano / NANOS_PER_SECOND).min() else {
+        return Vec::new();
+    };
+    let last = headers().map(|header| header.max_time_unix_nano / NANOS_PER_SECOND).fold(first, u64::max);
+    // Queries report a corrupt batch.
+    match (last - first > NARROW_SECONDS_MAX).then(|| distinct_seconds(batch, parts)) {
+        Some(Ok(seconds)) => {
+            let runs = seconds.chunk_by(|earlier, later| later - earlier <= NARROW_SECONDS_MAX);
+            runs.map(|run| commit.change(run[0], run[run.len() - 1], shards)).collect()
+        }
+        _ => vec![commit.change(first, last, shards)],
+    }
+}
+
+/// Returns the event times of the rows of some parts in Unix seconds, in ascending order.
+fn distinct_seconds(batch: &Batch, parts: &[usize]) -> Result<Vec<u64>, FormatError> {
+    ColumnBatch::of_page(batch.open(parts)?, |rows| {
+        let mut seconds = Vec::from_iter(rows.times()?.iter().map(|time| time / NANOS_PER_SECOND));
+        seconds.dedup();
+        seconds.sort_unstable();
+        seconds.dedup();
+        Ok(seconds)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn change(second: u64, shard: u32, sequence: u64, written_second: u64) -> Change {
+        let commit = Commit { sequence, now_unix_nano: written_second * NANOS_PER_SECOND };
+        commit.change(second, second, ShardMask::of([Shard(shard)]))
+    }
+
+    fn since(log: &ChangeLog, sequence: u64, tenant: &Tenant, shard: u32) -> Vec<Range<u64>> {
+        let ranges = log.since(sequence, Signal::Logs, tenant, &[Shard(shard)].into()).into_iter();
+        ranges.map(|range| range.start / NANOS_PER_SECOND..range.end / NANOS_PER_SECOND).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn merged_changes_cover_every_row(
+            rows in prop::collection::vec(
+                (prop_oneof![0..100_u64, 0..1_000_000_u64, 0..u64::MAX / NANOS_PER_SECOND], 0..200_u32, 0..9000_u64),
+                1500,
+            ),
+        ) {
+            let log = ChangeLog::default();
+            let tenant = Tenant::default();
+            for (sequence, (second, shard, clock)) in (1..).zip(&rows) {
+                log.0.lock().add(Signal::Logs, &tenant, vec![change(*second, *shard, sequence, *clock)]);
+            }
+            prop_assert!(log.0.lock().len < LIST_CHANGES_MAX);
+            for (earlier, (second, shard, _)) in (0..).zip(&rows) {
+                prop_assert!(since(&log, earlier, &tenant, *shard).iter().any(|range| range.contains(second)));
+            }
+            prop_assert_eq!(since(&log, rows.len() as u64, &tenant, 0), []);
+        }
+    }
+
+    #[test]
+    fn a_day_of_writes_with_late_rows_stays_precise_for_recent_readers() {
+        let log = ChangeLog::default();
+        let tenant = Tenant::default();
+        let add = |second, sequence, now| {
+            log.0.lock().add(Signal::Logs, &tenant, vec![change(second, 0, sequence, now)])
+        };
+        for now in 1000..87_400 {
+            add(now, 2 * now, now);
+            add(now - now * 7919 % 900, 2 * now + 1, now);
+            if now % 1000 == 0 {
+                let seconds = since(&log, 2 * (now - 5) + 1, &tenant, 0).into_iter().flatten();
+                assert!(BTreeSet::from_iter(seconds).len() <= 30, "at {now}");
+            }
+        }
+        assert_eq!(since(&log, 0, &Tenant::new("other"), 0), []);
+        assert_eq!(since(&log, 0, &tenant, 1), []);
+    }
+
+    #[test]
+    fn too_many_tenants_share_their_changes() {
+        let log = ChangeLog::default();
+        let tenants = Vec::from_iter((0..=CHANGES_MAX / 256).map(|number| Tenant::new(&number.to_string())));
+        for (number, tenant) in (0..).zip(&tenants) {
+            log.0.lock().add(Signal::Logs, tenant, vec![change(10 * number, 0, 1 + number, 0); 256]);
+        }
+        assert_eq!(log.0.lock().len, 0);
+        for (number, tenant) in (0..).zip(&tenants) {
+            assert!(since(&log, number, tenant, 0).iter().any(|range| range.contains(&(10 * number))));
+        }
+    }
+}
