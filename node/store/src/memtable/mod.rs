@@ -3,6 +3,7 @@
 
 mod distributions;
 mod head;
+mod part_list;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
@@ -15,6 +16,7 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use head::{Head, HeadFilter};
+use part_list::PartList;
 
 /// Identifies a request part (a request's rows for one shard), to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +129,7 @@ pub(crate) struct Bucket {
 
 #[derive(Debug, Default)]
 struct BucketParts {
-    parts: Vec<(Key, MemPart)>,
+    parts: PartList<(Key, MemPart)>,
     /// Maps each tenant to the index used in `Key::tenant`.
     tenants: HashMap<Tenant, u32>,
     /// The earliest and latest event time of each tenant, by that index.
@@ -171,13 +173,20 @@ impl Bucket {
         (*min, *max) = ((*min).min(*min_time_unix_nano), (*max).max(*max_time_unix_nano));
         let id = [request.0, u128::from(*digest) << 64 | u128::from(shard.0)].map(u128::to_le_bytes);
         let key = Key {
-            history: xxh3_64_with_seed(id.as_flattened(), parts.last().map_or(0, |(key, _)| key.history)),
+            history: xxh3_64_with_seed(
+                id.as_flattened(),
+                parts.last_of(parts.len()).map_or(0, |(key, _)| key.history),
+            ),
             tenant,
             shard: *shard,
             min_time_unix_nano: *min_time_unix_nano,
             max_time_unix_nano: *max_time_unix_nano,
         };
         parts.push((key, part));
+    }
+
+    fn snapshot(&self) -> PartList<(Key, MemPart)> {
+        self.parts.read().parts.clone()
     }
 
     /// Returns bounds of the event times of a tenant's rows; `None` if it has none.
@@ -196,7 +205,7 @@ impl Bucket {
     /// Returns a hash that identifies the first `len` request parts, and a time after which none of them was added.
     pub(crate) fn version(&self, len: usize) -> (u64, u64) {
         let BucketParts { parts, modified_unix_nano, .. } = &*self.parts.read();
-        (parts[..len].last().map_or(0, |(key, _)| key.history), *modified_unix_nano)
+        (parts.last_of(len).map_or(0, |(key, _)| key.history), *modified_unix_nano)
     }
 
     /// Returns the head of a metrics bucket with at least the first `len` request parts, and with posting lists if
@@ -209,7 +218,7 @@ impl Bucket {
         drop(head);
         let mut head = self.head.write();
         let new = head.part_count().min(len)..len;
-        let parts: Vec<MemPart> = self.parts.read().parts[new].iter().map(|(_, part)| part.clone()).collect();
+        let parts: Vec<MemPart> = self.snapshot().range(new).map(|(_, part)| part.clone()).collect();
         let before = head.distribution_bytes();
         head.extend(&parts, needs_index);
         self.distribution_bytes.fetch_add(head.distribution_bytes() - before, Ordering::Relaxed);
@@ -223,7 +232,7 @@ impl Bucket {
 
     /// Visits the first `len` request parts.
     pub(crate) fn each(&self, len: usize, mut visit: impl FnMut(&MemPart)) {
-        self.parts.read().parts[..len].iter().for_each(|(_, part)| visit(part));
+        self.snapshot().range(0..len).for_each(|(_, part)| visit(part));
     }
 
     /// Selects from the bucket's request parts at `indices`. Returns the parts of `tenant` whose shard and
@@ -235,10 +244,10 @@ impl Bucket {
         take: impl Fn(Shard, RangeInclusive<u64>) -> bool,
     ) -> Vec<MemParts> {
         let mut selected: Vec<MemParts> = Vec::new();
-        let BucketParts { parts, tenants, .. } = &*self.parts.read();
-        let Some(tenant) = tenants.get(tenant) else { return selected };
-        let taken = parts[indices].iter().filter(|(key, _)| {
-            key.tenant == *tenant && take(key.shard, key.min_time_unix_nano..=key.max_time_unix_nano)
+        let Some(tenant) = self.parts.read().tenants.get(tenant).copied() else { return selected };
+        let parts = self.snapshot();
+        let taken = parts.range(indices).filter(|(key, _)| {
+            key.tenant == tenant && take(key.shard, key.min_time_unix_nano..=key.max_time_unix_nano)
         });
         for (_, part) in taken {
             match selected.last_mut() {
@@ -427,7 +436,8 @@ impl Memtable {
     /// Iterates over all request parts in the memtable.
     pub(crate) fn parts(&self) -> impl Iterator<Item = MemPart> {
         let parts_of = |bucket: &Arc<Bucket>| {
-            bucket.parts.read().parts.iter().map(|(_, part)| part.clone()).collect::<Vec<_>>()
+            let parts = bucket.snapshot();
+            parts.range(0..parts.len()).map(|(_, part)| part.clone()).collect::<Vec<_>>()
         };
         self.buckets.values().flat_map(parts_of)
     }
