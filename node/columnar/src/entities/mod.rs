@@ -199,12 +199,15 @@ pub fn decode_streams(
             integers::decode_indices(reader, all, scopes.len())
         })?
         .into_iter();
+    // A segment lists a stream for every shard that has its rows.
+    let mut distinct = foldhash::HashMap::default();
     collect(table.invalid(), count, || {
-        Some(Arc::new(Stream {
-            id: StreamId(u128::from_be_bytes(ids.next()?)),
-            resource: resources[of_resource.next()?].clone(),
-            scope: scopes[of_scope.next()?].clone(),
-        }))
+        let id = StreamId(u128::from_be_bytes(ids.next()?));
+        let resource = of_resource.next()?;
+        let scope = of_scope.next()?;
+        let create =
+            || Arc::new(Stream { id, resource: resources[resource].clone(), scope: scopes[scope].clone() });
+        Some(distinct.entry((id, resource, scope)).or_insert_with(create).clone())
     })
 }
 

@@ -3,6 +3,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_types::internal_tenant::{owner_of, owner_of_sampled};
@@ -126,6 +127,15 @@ impl Splits {
         let mut later = self.later.iter().rev();
         let holds = later.find(|(from, _)| from.start_unix_nano() <= time_unix_nano);
         holds.map_or(self.first, |(_, split)| *split)
+    }
+
+    /// Returns the greatest common divisor of the shard counts of the rules that apply in a range of event times.
+    pub fn common_divisor(&self, time_unix_nano: &Range<u64>) -> u32 {
+        fn gcd(a: u32, b: u32) -> u32 {
+            if b == 0 { a } else { gcd(b, a % b) }
+        }
+        let later = self.later.iter().filter(|(from, _)| time_unix_nano.contains(&from.start_unix_nano()));
+        later.map(|(_, split)| split.shards).fold(self.at(time_unix_nano.start).shards, gcd)
     }
 
     /// Returns all sharding rules, oldest first.
