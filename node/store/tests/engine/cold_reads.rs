@@ -226,13 +226,17 @@ async fn a_node_fetches_only_the_pages_of_its_shards() {
     cold.assert_at_most(0.7, 1);
 }
 
-/// Returns a request with one series in each shard. The histograms from shard `first_large` on take 2 kB each.
-fn histograms(random: &Random, first_large: u32) -> Request {
+/// The distance between the ids of the series of [`histograms`].
+const ID_STEP: u128 = u128::MAX / SHARDS as u128;
+
+/// Returns a request with [`SHARDS`] series in `shards` shards. The histograms from series `first_large` on take 2 kB each.
+fn histograms(random: &Random, shards: u32, first_large: u32) -> Request {
     let sample = Request::sample(random, Signal::Metrics, 1, START..START + 1);
     let (_, Rows::Metrics(rows)) = &sample.parts[0] else { unreachable!() };
-    let part = |shard: u32| {
-        let series = Arc::new(Series { id: SeriesId(shard.into()), ..Series::clone(&rows[0].series) });
-        let bucket_counts = vec![1; if shard < first_large { 1 } else { 250 }];
+    let points = |number: u32| {
+        let series =
+            Arc::new(Series { id: SeriesId(u128::from(number) * ID_STEP), ..Series::clone(&rows[0].series) });
+        let bucket_counts = vec![1; if number < first_large { 1 } else { 250 }];
         let positive = ExponentialBuckets { offset: 0, bucket_counts };
         let value = PointValue::ExponentialHistogram(Box::new(ExponentialHistogram {
             positive,
@@ -242,21 +246,31 @@ fn histograms(random: &Random, first_large: u32) -> Request {
             series: series.clone(),
             point: Point { time_unix_nano: START + index, value: value.clone(), ..rows[0].point.clone() },
         };
-        (Shard(shard), Rows::Metrics((0..SERIES_POINTS).map(row).collect()))
+        Vec::from_iter((0..SERIES_POINTS).map(row))
     };
-    Request { tenant: Tenant::default(), parts: (0..SHARDS).map(part).collect(), ..sample }
+    let part = |shard| {
+        (Shard(shard), Rows::Metrics((shard..SHARDS).step_by(shards as usize).flat_map(&points).collect()))
+    };
+    Request { tenant: Tenant::default(), parts: (0..shards).map(part).collect(), ..sample }
 }
 
 #[tokio::test]
 async fn large_histograms_are_scanned_within_the_memory_limit() {
     // With the smaller limit, some passes are complete before the scan meets a large point.
-    for (first_large, memory_bytes) in [(0, 2 << 20), (0, 600 << 10), (24, 600 << 10)] {
+    let cases = [
+        (SHARDS, 0, 2 << 20),
+        (SHARDS, 0, 600 << 10),
+        (SHARDS, 24, 600 << 10),
+        (1, 0, 2 << 20),
+        (2, 24, 2 << 20),
+    ];
+    for (shards, first_large, memory_bytes) in cases {
         let check = |store: &Store| {
             let memory = Arc::new(QueryMemory::new("test", memory_bytes));
             let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, memory);
             let mut found = Vec::new();
             let mut visit = |samples: SeriesSamples<'_>| {
-                found.push((samples.series.id.0 as u32, samples.rows().len() as u64));
+                found.push(((samples.series.id.0 / ID_STEP) as u32, samples.rows().len() as u64));
                 ControlFlow::Continue(())
             };
             let scope = scope(0..SHARDS);
@@ -270,7 +284,7 @@ async fn large_histograms_are_scanned_within_the_memory_limit() {
         let mut world = dataset::world(1);
         Recorder::attach(&mut world);
         let store = world.open().await;
-        world.append(&store, &histograms(&world.random, first_large)).await;
+        world.append(&store, &histograms(&world.random, shards, first_large)).await;
         check(&store);
         store.flush().await.unwrap();
         check(&store);

@@ -2,7 +2,7 @@
 //! selected series.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -33,6 +33,8 @@ const SMALL_PASS_POINTS: u64 = 1 << 13;
 const SOURCE_POINTS: u64 = 1 << 11;
 /// A shard with this many times as many points is divided by series id. That decodes its pages more than once.
 const SHARD_FACTOR: u64 = 4;
+/// A shard is divided into about this many passes at most.
+const SLICES_MAX: u64 = 1 << 12;
 /// Counts a series of one source as this many points, for its labels and row ranges.
 const SERIES_POINTS: u64 = 4;
 /// Number of points that are read from a head before they are charged to the budget. Each chunk with exemplars decodes
@@ -85,7 +87,8 @@ pub(crate) fn scan(
         if let Some(pass) = &mut only_pass {
             // The remaining sources are probably like the earlier ones.
             let expected = total * sources.metric_source_count() as u64 / (index as u64 + 1);
-            pass.divisible_points = (shard_points.len() > 1).then_some(expected);
+            pass.divisible_points = Some(expected);
+            pass.is_one_shard = shard_points.len() == 1;
             if let Err(error) = pass.read(&source, deleted.as_deref(), &selected, select) {
                 shared_points_max = shared_points_max.min(error.into_fitting_points()?);
                 only_pass = None;
@@ -102,15 +105,24 @@ pub(crate) fn scan(
     // sources of its series and can deduplicate them.
     let mut series_count = 0;
     let plan =
-        |shards: &_, shared_max| plan_passes(shards, shared_max, SHARD_FACTOR * points_max).into_iter();
+        |shards: &_, shared_max| VecDeque::from(plan_passes(shards, shared_max, SHARD_FACTOR * points_max));
     let mut passes = plan(&shard_points, shared_points_max);
-    while let Some((shards, ids)) = passes.next() {
-        let mut pass = Pass::new(sources, projection, ids, series_count);
-        if shards.start() != shards.end() {
-            pass.divisible_points = Some(shard_points.range(shards.clone()).map(|(_, points)| points).sum());
-        }
+    while let Some((shards, ids)) = passes.pop_front() {
+        let mut pass = Pass::new(sources, projection, ids.clone(), series_count);
+        // The number of such ranges that the id space has.
+        let slices = (u128::MAX / (ids.end() - ids.start()).max(1)) as u64;
+        let planned = shard_points.range(shards.clone()).map(|(_, points)| points).sum::<u64>() / slices;
+        pass.is_one_shard = shards.start() == shards.end();
+        pass.divisible_points = (slices < SLICES_MAX).then_some(planned);
         let pass = match pass.read_shards(&shards, &selections, select) {
             Ok(pass) => pass,
+            // Its points are larger than planned, as histograms are.
+            Err(error) if shards.start() == shards.end() => {
+                let count =
+                    planned.div_ceil(error.into_fitting_points()?.max(1)).clamp(2, SLICES_MAX / slices + 1);
+                divide_ids(ids, count).rev().for_each(|ids| passes.push_front((shards.clone(), ids)));
+                continue;
+            }
             Err(error) => {
                 shard_points = shard_points.split_off(shards.start());
                 passes = plan(&shard_points, error.into_fitting_points()?);
@@ -140,14 +152,23 @@ fn plan_passes(
             room -= points;
             continue;
         }
-        // Ids are uniformly distributed.
-        let slices = u128::from(points.div_ceil(shard_points_max).clamp(1, 1 << 12));
-        let width = u128::MAX / slices;
-        let end = |slice| if slice + 1 == slices { u128::MAX } else { (slice + 1) * width - 1 };
-        passes.extend((0..slices).map(|slice| (shard..=shard, slice * width..=end(slice))));
+        let slices = points.div_ceil(shard_points_max).clamp(1, SLICES_MAX);
+        passes.extend(divide_ids(0..=u128::MAX, slices).map(|ids| (shard..=shard, ids)));
         room = points_max.saturating_sub(points);
     }
     passes
+}
+
+/// Divides a range of series ids, which are uniformly distributed, into `count` parts. It must have more ids than that.
+fn divide_ids(
+    ids: RangeInclusive<u128>,
+    count: u64,
+) -> impl DoubleEndedIterator<Item = RangeInclusive<u128>> {
+    let (first, last) = ids.into_inner();
+    let count = u128::from(count);
+    let width = (last - first) / count;
+    let end = move |part| if part + 1 == count { last } else { first + (part + 1) * width - 1 };
+    (0..count).map(move |part| first + part * width..=end(part))
 }
 
 impl MetricSource<'_> {
@@ -241,8 +262,9 @@ struct Pass<'a> {
     ids: RangeInclusive<u128>,
     /// The number of series with points in earlier passes.
     earlier_series: usize,
-    /// The planned number of points, if they are in several shards.
+    /// The planned number of points, if they could be read in several passes.
     divisible_points: Option<u64>,
+    is_one_shard: bool,
     /// The number and the memory size of the points that have been read.
     point_count: u64,
     point_bytes: u64,
@@ -268,6 +290,7 @@ impl<'a> Pass<'a> {
             ids,
             earlier_series,
             divisible_points: None,
+            is_one_shard: false,
             point_count: 0,
             point_bytes: 0,
             series,
@@ -290,7 +313,7 @@ impl<'a> Pass<'a> {
         selections: &[SourceSelection],
         select: &mut dyn SelectSeries,
     ) -> Result<Self, PassError> {
-        let Pass { sources, earlier_series, divisible_points, .. } = self;
+        let Pass { sources, earlier_series, divisible_points, is_one_shard, .. } = self;
         for (index, (selected, deleted)) in selections.iter().enumerate() {
             let start = selected.partition_point(|(shard, _)| shard < shards.start());
             let selected = &selected[start..selected.partition_point(|(shard, _)| shard <= shards.end())];
@@ -303,8 +326,12 @@ impl<'a> Pass<'a> {
             return Ok(exact);
         }
         // Conflicting histograms are resolved by their full values, so repeat the pass with them.
-        Pass { divisible_points, ..Pass::new(sources, PointProjection::Values, ids, earlier_series) }
-            .read_shards(shards, selections, select)
+        Pass {
+            divisible_points,
+            is_one_shard,
+            ..Pass::new(sources, PointProjection::Values, ids, earlier_series)
+        }
+        .read_shards(shards, selections, select)
     }
 
     fn read(
@@ -396,8 +423,9 @@ impl<'a> Pass<'a> {
     fn check_size(&self) -> Result<(), PassError> {
         let Some(planned) = self.divisible_points else { return Ok(()) };
         let budget = self.sources.budget;
-        let bytes_max =
-            bound("pass bytes", PASS_BYTES).min(budget.memory_bytes_max() / budget.partitions() / 4) as u64;
+        let factor = if self.is_one_shard { SHARD_FACTOR as usize } else { 1 };
+        let bytes_max = (factor * bound("pass bytes", PASS_BYTES))
+            .min(budget.memory_bytes_max() / budget.partitions() / 4) as u64;
         if self.point_bytes <= bytes_max / 8
             || self.point_bytes.saturating_mul(planned) <= bytes_max * self.point_count
         {
