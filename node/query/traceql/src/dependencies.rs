@@ -1,4 +1,6 @@
 //! Counts calls between services, by pairs of parent and child spans.
+//!
+//! Only the fronts of version 0.1.0 send this request, during an upgrade. Later ones read the service statistics.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,173 +1,25 @@
-//! The endpoint for service statistics. It adds the stored aggregates to those of the minutes that are not stored yet.
+//! The endpoint for service statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::sync::Arc;
 
 use oteld_api::services::{self as api, ServiceParameters};
-use oteld_columnar::model::{Resolution, Signal, Window};
-use oteld_columnar::scan::ScanBudget;
-use oteld_query::QueryError;
-use oteld_query::analysis::admission::{AdmittedNames, OVERFLOW};
-use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
-use oteld_query::analysis::statistics::compute::ComputeRequest;
-use oteld_query::analysis::statistics::counts::Counts;
-use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
-use oteld_query::analysis::statistics::series::StoredRequest;
+use oteld_columnar::model::Signal;
+use oteld_query::Merge;
+use oteld_query::analysis::admission::OVERFLOW;
 use oteld_query::analysis::statistics::summary::{Edge, ServiceSummary, SpanTotals, Summary};
-use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
-use oteld_query::promql::rollup::{CoverageRequest, Day, RollupPolicy};
-use oteld_query::versions::VersionsRequest;
-use oteld_query::{Merge, Request};
 
 use super::render::{respond, timestamp};
-use super::request::{ApiRequest, ApiResult, Context};
-use crate::read::execute::run_merged;
-use crate::read::execute::statistics::compute;
-use crate::read::leaf_client::QueryOutcome;
-
-/// The minutes whose stored aggregates remain only in rollups.
-#[derive(Clone, Copy)]
-struct Expired {
-    resolution: Resolution,
-    /// The first minute that has not expired. Its point is at the retention floor.
-    end: Minute,
-}
-
-impl Expired {
-    /// Returns `None` unless `time` begins before the retention floor of metrics, and they have rollups. Otherwise, widens
-    /// the expired ends of `time` to whole buckets.
-    fn of(context: &Context, time: &mut Range<u64>) -> Option<Self> {
-        let RollupPolicy { tiers, floor_unix_nano } =
-            context.state.leaf_client.rollup_policy(&context.tenant);
-        let end = Minute(Minute::of(floor_unix_nano).0.checked_sub(1)?);
-        // The coarsest resolution among those that reach back furthest into the range.
-        let tier = tiers.into_iter().min_by_key(|(_, tier)| tier.floor_unix_nano.max(time.start));
-        let (resolution, _) = tier.filter(|_| time.start < end.start_unix_nano())?;
-        time.start = align(time.start, resolution);
-        if time.end < floor_unix_nano {
-            time.end = align(time.end - 1, resolution) + resolution.nanos();
-        }
-        Some(Expired { resolution, end })
-    }
-}
-
-/// Rounds a time down to the start of a bucket.
-fn align(time_unix_nano: u64, resolution: Resolution) -> u64 {
-    time_unix_nano - time_unix_nano % resolution.nanos()
-}
-
-/// Runs the requests for one signal, and collects their warnings and memory reservations.
-struct Reader<'a> {
-    context: &'a Context,
-    signal: Signal,
-    expired: Option<Expired>,
-    warnings: Vec<String>,
-    budgets: Vec<Arc<ScanBudget>>,
-}
-
-impl Reader<'_> {
-    async fn query<R: Request<Reply: Merge>>(&mut self, request: R) -> Result<R::Reply, QueryError> {
-        let found = run_merged(&self.context.state, &self.context.tenant, request).await?;
-        Ok(self.keep(found))
-    }
-
-    fn keep<T>(&mut self, found: QueryOutcome<T>) -> T {
-        self.warnings.extend(found.incomplete);
-        self.budgets.push(found.budget);
-        found.value
-    }
-
-    /// Returns the minutes of `time` whose stored aggregates do not cover their rows.
-    async fn outdated(&mut self, time: &Range<u64>) -> Result<BTreeSet<Minute>, QueryError> {
-        let signal = self.signal;
-        let versions = self.query(VersionsRequest { signal, time_unix_nano: influencing(time) }).await?;
-        let mut due = due_times(&versions);
-        let mut checkpoints = self.query(CheckpointsRequest { signal, time_unix_nano: time.clone() }).await?;
-        let counts = match checkpoints.counts_request(signal, time) {
-            Some(request) => self.query(request).await?,
-            None => Counts::default(),
-        };
-        let lost = checkpoints.verify(&counts, time);
-        due.retain(|window, due_unix_nano| {
-            let checkpoint = checkpoints.windows.get(window);
-            !checkpoint.is_some_and(|last| last.is_final(*due_unix_nano))
-        });
-        let mut windows = inner_windows(&versions, time);
-        let mut outdated = BTreeSet::new();
-        windows.extend(due.into_keys());
-        for run in Vec::from_iter(windows).chunk_by(|earlier: &Window, later| earlier.0 + 1 == later.0) {
-            let time_unix_nano =
-                time.start.max(run[0].start_unix_nano())..time.end.min(run[run.len() - 1].end_unix_nano());
-            if !time_unix_nano.is_empty() {
-                outdated.extend(
-                    checkpoints.outdated(&self.query(FingerprintsRequest { signal, time_unix_nano }).await?),
-                );
-            }
-        }
-        // The statistics outlive deleted rows, as they do expired ones.
-        outdated.retain(|minute| !checkpoints.before_deletion.contains(minute));
-        let mut without_rows = lost.difference(&outdated);
-        if let Some(first) = without_rows.next() {
-            self.warnings.push(format!(
-                "counts may be too low: the stored statistics of {} minutes from {} on are incomplete, and no {} remain to \
-                 compute them again",
-                1 + without_rows.count(),
-                timestamp(first.start_unix_nano()),
-                signal.name(),
-            ));
-        }
-        Ok(outdated)
-    }
-
-    /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
-    async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
-        let signal = self.signal;
-        let outdated = self.outdated(time).await?;
-        let mut minutes = Minute::of(time.start)..Minute::of(time.end);
-        let scanned = outdated.len();
-        let rolled_up = self.expired.map(|Expired { resolution, end }| {
-            // Minutes whose aggregates have expired before their rows are scanned instead.
-            let first_scanned =
-                outdated.first().map(|first| Minute::of(align(first.start_unix_nano(), resolution)));
-            let end = first_scanned.into_iter().fold(end, Minute::min).clamp(minutes.start, minutes.end);
-            (resolution, std::mem::replace(&mut minutes.start, end)..end)
-        });
-        if let Some((resolution, minutes)) = rolled_up.as_ref().filter(|(_, minutes)| !minutes.is_empty()) {
-            let days = Day::of(minutes.start.window())..Day(Day::of(minutes.end.window()).0 + 1);
-            let coverage = self.query(CoverageRequest { days, resolutions: vec![*resolution] }).await?;
-            self.warnings.extend(coverage.loss_warning(*resolution, minutes.end.start_unix_nano()));
-        }
-        let mut totals =
-            self.query(StoredRequest { signal, minutes, except: outdated.clone(), rolled_up }).await?.0;
-        if scanned > 0 {
-            let names = AdmittedNames::default();
-            let request = ComputeRequest {
-                signal,
-                minutes: outdated,
-                by_minute: false,
-                names,
-                with_internal_roots: true,
-            };
-            let computed = compute(&self.context.state, &self.context.tenant, request).await?;
-            totals.merge(self.keep(computed));
-        }
-        Ok((totals, scanned))
-    }
-}
+use super::request::{ApiRequest, ApiResult};
+use crate::read::execute::service_totals::StatisticsRange;
 
 pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<ServiceParameters>) -> ApiResult {
     let requested = context.range(&parameters.start, &parameters.end)?;
     let limit = context.limit(parameters.limit, 1000)?;
-    let mut time =
-        Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
-    let expired = Expired::of(&context, &mut time);
-    let reader =
-        |signal| Reader { context: &context, signal, expired, warnings: Vec::new(), budgets: Vec::new() };
-    let mut traces = reader(Signal::Traces);
-    let mut logs = reader(Signal::Logs);
-    let ((mut totals, span_minutes), (of_logs, log_minutes)) =
-        tokio::try_join!(traces.totals(&time), logs.totals(&time))?;
+    let range = StatisticsRange::around(&context.state, &context.tenant, &requested);
+    let (traces, logs) = tokio::try_join!(range.totals(Signal::Traces), range.totals(Signal::Logs))?;
+    let time = range.time_unix_nano;
+    let (mut totals, of_logs) = (traces.aggregates, logs.aggregates);
+    let scanned_minutes = traces.scanned_minutes.max(logs.scanned_minutes);
     let mut warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
     let held = [traces.budgets, logs.budgets];
     let budget = context.state.leaf_client.budget(&context.tenant);
@@ -206,7 +58,7 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
             total_services,
             services,
             dependencies: dependencies.into_iter().map(dependency).collect(),
-            scanned_minutes: span_minutes.max(log_minutes),
+            scanned_minutes,
             warnings,
         };
         let response = respond(&body, &body.warnings, budget);

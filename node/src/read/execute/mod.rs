@@ -8,6 +8,7 @@ pub(crate) mod promql;
 pub(crate) mod logql;
 pub(crate) mod traceql;
 pub(crate) mod statistics;
+pub(crate) mod service_totals;
 pub(crate) mod errors;
 pub(super) mod result_cache;
 mod semi_join;

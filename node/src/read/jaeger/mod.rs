@@ -243,10 +243,9 @@ async fn dependencies(
     params: Params,
 ) -> Result<Response, JaegerError> {
     let time = dependencies_time(&params, state.env.clock.now_unix_nanos())?;
-    let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
+    let found = execute::service_totals::calls_between_services(&state, &context.tenant()?, time).await?;
     let links: Vec<DependencyLink> = found
         .value
-        .calls
         .iter()
         .map(|((parent, child), call_count)| DependencyLink {
             parent: parent.clone(),

@@ -147,8 +147,8 @@ async fn dependencies(
     params: Params,
 ) -> Result<Response, GatewayError> {
     let time = required_time(&with_camel_case(params), "startTime", "endTime")?;
-    let found = execute::traceql::dependencies(&state, &context.tenant()?, time).await?;
-    let links = found.value.calls.iter().map(|((parent, child), calls)| {
+    let found = execute::service_totals::calls_between_services(&state, &context.tenant()?, time).await?;
+    let links = found.value.iter().map(|((parent, child), calls)| {
         json!({ "parent": parent, "child": child, "callCount": calls.to_string() })
     });
     list("dependencies", links, &found)

@@ -175,7 +175,9 @@ async fn dependencies_count_calls_between_services() {
     let expected = json!([{"parent": "shop", "child": "db", "callCount": 1}]);
     assert_eq!(data(&format!("/jaeger/api/dependencies?endTs={end}&lookback=60000")).await, expected);
     assert_eq!(data(&format!("/jaeger/api/dependencies?endTs={end}")).await, expected);
-    assert_eq!(data(&format!("/jaeger/api/dependencies?endTs={end}&lookback=30000")).await, json!([]));
+    // The range is widened to whole minutes.
+    let later = end + 90_000;
+    assert_eq!(data(&format!("/jaeger/api/dependencies?endTs={later}&lookback=30000")).await, json!([]));
 }
 
 #[tokio::test]

@@ -143,7 +143,13 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
 
     let points = in_memory([Rows::Metrics(aggregates.into_rows(&Tenant::default()).collect())]);
     let minutes = Minute::of(START)..Minute::of(START + 3 * Minute::NANOS);
-    let stored = StoredRequest { signal: Signal::Traces, minutes, except: BTreeSet::new(), rolled_up: None };
+    let stored = StoredRequest {
+        signal: Signal::Traces,
+        minutes,
+        except: BTreeSet::new(),
+        rolled_up: None,
+        only_calls: false,
+    };
     assert_eq!(edges(&run(&points, series::leaf, stored).0), expected);
 
     // The test store duplicates rows, and splits traces between segments.

@@ -5,7 +5,7 @@
 //! idempotent, and may come from any number of fronts in any order.
 
 use std::collections::BTreeSet;
-use std::ops::{ControlFlow, Range};
+use std::ops::{ControlFlow, Not, Range};
 use std::sync::Arc;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
@@ -170,6 +170,9 @@ pub struct StoredRequest {
     pub except: BTreeSet<Minute>,
     /// Further minutes, whose points have expired and are read from rollups.
     pub rolled_up: Option<(Resolution, Range<Minute>)>,
+    /// Whether the caller needs only [`Measure::Calls`]. Those are a small part of the stored bytes.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub only_calls: bool,
 }
 
 /// The reply to a [`StoredRequest`].
@@ -201,6 +204,7 @@ impl StoredRequest {
 
 pub fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result<StoredTotals, QueryError> {
     let measures: &[Measure] = match request.signal {
+        Signal::Traces if request.only_calls => &[Measure::Calls],
         Signal::Traces => &[Measure::Spans, Measure::Calls, Measure::FailedCalls, Measure::InternalRoots],
         Signal::Logs => &[Measure::ErrorLogs],
         Signal::Metrics => &[],

@@ -221,7 +221,7 @@ proptest! {
         let except = BTreeSet::from([Minute::of(START), Minute::of(TIME.start)]);
         let expected = compute(&spans, signal, &all_minutes() - &except, false);
         let points = in_memory([Rows::Metrics(written)]);
-        let read = run(&points, series::leaf, StoredRequest { signal, minutes: minutes(), except, rolled_up: None }).0;
+        let read = run(&points, series::leaf, StoredRequest { signal, minutes: minutes(), except, rolled_up: None, only_calls: false }).0;
         prop_assert_eq!(Summary::of(&read), Summary::of(&expected));
     }
 
@@ -520,7 +520,13 @@ fn long_ranges_keep_the_totals_and_the_frequent_names() {
         let aggregates = compute(&in_memory([Rows::Traces(rows)]), signal, all_minutes(), true);
         points.add(&tenant, Shard(0), Rows::Metrics(aggregates.into_rows(&tenant).collect()));
     }
-    let request = StoredRequest { signal, minutes: minutes(), except: BTreeSet::new(), rolled_up: None };
+    let request = StoredRequest {
+        signal,
+        minutes: minutes(),
+        except: BTreeSet::new(),
+        rolled_up: None,
+        only_calls: false,
+    };
     let mut totals = run(&points, series::leaf, request).0;
     assert!(totals.0.len() < 4500);
     totals.fold_rare_names();

@@ -1,0 +1,231 @@
+//! Reads the service statistics of a time range: the stored aggregates, and those of the minutes that are not stored yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use oteld_columnar::model::{Resolution, Signal, Tenant, Window};
+use oteld_columnar::scan::ScanBudget;
+use oteld_query::QueryError;
+use oteld_query::analysis::admission::AdmittedNames;
+use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
+use oteld_query::analysis::statistics::compute::ComputeRequest;
+use oteld_query::analysis::statistics::counts::Counts;
+use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::statistics::series::StoredRequest;
+use oteld_query::analysis::statistics::summary::Summary;
+use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
+use oteld_query::promql::rollup::{CoverageRequest, Day, RollupPolicy};
+use oteld_query::versions::VersionsRequest;
+use oteld_query::{Merge, Request};
+
+use super::statistics::compute;
+use super::{merge, run_merged};
+use crate::read::leaf_client::{QueryOutcome, ReadState};
+
+/// A time range for which a tenant has statistics.
+pub(crate) struct StatisticsRange<'a> {
+    state: &'a ReadState,
+    tenant: &'a Tenant,
+    /// Whole minutes, or whole rollup buckets where the minutes have expired.
+    pub time_unix_nano: Range<u64>,
+    expired: Option<Expired>,
+}
+
+/// The statistics of one signal, summed over a range.
+pub(crate) struct Totals {
+    pub aggregates: Aggregates,
+    /// The minutes that were computed from their rows.
+    pub scanned_minutes: usize,
+    pub warnings: Vec<String>,
+    /// The memory reservations of `aggregates`.
+    pub budgets: Vec<Arc<ScanBudget>>,
+}
+
+impl<'a> StatisticsRange<'a> {
+    /// Returns the smallest range that includes `requested`, which must not be empty.
+    pub(crate) fn around(state: &'a ReadState, tenant: &'a Tenant, requested: &Range<u64>) -> Self {
+        let mut time =
+            Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
+        let expired = Expired::of(state.leaf_client.rollup_policy(tenant), &mut time);
+        StatisticsRange { state, tenant, time_unix_nano: time, expired }
+    }
+
+    pub(crate) async fn totals(&self, signal: Signal) -> Result<Totals, QueryError> {
+        self.read(signal, false).await
+    }
+
+    async fn read(&self, signal: Signal, only_calls: bool) -> Result<Totals, QueryError> {
+        let mut reader =
+            Reader { range: self, signal, only_calls, warnings: Vec::new(), budgets: Vec::new() };
+        let (aggregates, scanned_minutes) = reader.totals(&self.time_unix_nano).await?;
+        Ok(Totals { aggregates, scanned_minutes, warnings: reader.warnings, budgets: reader.budgets })
+    }
+}
+
+/// Counts the calls between services, by caller and callee. Omits the peers of the service graph, such as databases.
+pub(crate) async fn calls_between_services(
+    state: &ReadState,
+    tenant: &Tenant,
+    time_unix_nano: Range<u64>,
+) -> Result<QueryOutcome<BTreeMap<(String, String), u64>>, QueryError> {
+    let mut outcome = QueryOutcome::<BTreeMap<_, u64>> {
+        budget: state.leaf_client.budget(tenant),
+        ..QueryOutcome::default()
+    };
+    if time_unix_nano.is_empty() {
+        return Ok(outcome);
+    }
+    let totals = StatisticsRange::around(state, tenant, &time_unix_nano).read(Signal::Traces, true).await?;
+    let summarize = move || {
+        let Totals { aggregates, warnings, budgets: _held, .. } = totals;
+        for (edge, (calls, _)) in Summary::of(&aggregates).dependencies {
+            if edge.virtual_node.is_empty() && calls > 0 {
+                outcome.budget.reserve(edge.client.len() + edge.server.len() + 4 * size_of::<String>())?;
+                *outcome.value.entry((edge.client, edge.server)).or_default() += calls;
+            }
+        }
+        Ok(QueryOutcome { incomplete: warnings, ..outcome })
+    };
+    merge(state, summarize).await
+}
+
+/// The minutes whose stored aggregates remain only in rollups.
+#[derive(Clone, Copy)]
+struct Expired {
+    resolution: Resolution,
+    /// The first minute that has not expired. Its point is at the retention floor.
+    end: Minute,
+}
+
+impl Expired {
+    /// Returns `None` unless `time` begins before the retention floor of metrics, and they have rollups. Otherwise, widens
+    /// the expired ends of `time` to whole buckets.
+    fn of(RollupPolicy { tiers, floor_unix_nano }: RollupPolicy, time: &mut Range<u64>) -> Option<Self> {
+        let end = Minute(Minute::of(floor_unix_nano).0.checked_sub(1)?);
+        // The coarsest resolution among those that reach back furthest into the range.
+        let tier = tiers.into_iter().min_by_key(|(_, tier)| tier.floor_unix_nano.max(time.start));
+        let (resolution, _) = tier.filter(|_| time.start < end.start_unix_nano())?;
+        time.start = align(time.start, resolution);
+        if time.end < floor_unix_nano {
+            time.end = align(time.end - 1, resolution) + resolution.nanos();
+        }
+        Some(Expired { resolution, end })
+    }
+}
+
+/// Rounds a time down to the start of a bucket.
+fn align(time_unix_nano: u64, resolution: Resolution) -> u64 {
+    time_unix_nano - time_unix_nano % resolution.nanos()
+}
+
+/// Runs the requests for one signal, and collects their warnings and memory reservations.
+struct Reader<'a> {
+    range: &'a StatisticsRange<'a>,
+    signal: Signal,
+    /// If set, only the calls between services are read. As in PromQL, lost points then remain unnoticed until the background
+    /// job restores them, because verifying a minute reads all of its series.
+    only_calls: bool,
+    warnings: Vec<String>,
+    budgets: Vec<Arc<ScanBudget>>,
+}
+
+impl Reader<'_> {
+    async fn query<R: Request<Reply: Merge>>(&mut self, request: R) -> Result<R::Reply, QueryError> {
+        let found = run_merged(self.range.state, self.range.tenant, request).await?;
+        Ok(self.keep(found))
+    }
+
+    fn keep<T>(&mut self, found: QueryOutcome<T>) -> T {
+        self.warnings.extend(found.incomplete);
+        self.budgets.push(found.budget);
+        found.value
+    }
+
+    /// Returns the minutes of `time` whose stored aggregates do not cover their rows.
+    async fn outdated(&mut self, time: &Range<u64>) -> Result<BTreeSet<Minute>, QueryError> {
+        let signal = self.signal;
+        let versions = self.query(VersionsRequest { signal, time_unix_nano: influencing(time) }).await?;
+        let mut due = due_times(&versions);
+        let mut checkpoints = self.query(CheckpointsRequest { signal, time_unix_nano: time.clone() }).await?;
+        let verified = if self.only_calls { &(0..0) } else { time };
+        let counts = match checkpoints.counts_request(signal, verified) {
+            Some(request) => self.query(request).await?,
+            None => Counts::default(),
+        };
+        let lost = checkpoints.verify(&counts, verified);
+        due.retain(|window, due_unix_nano| {
+            let checkpoint = checkpoints.windows.get(window);
+            !checkpoint.is_some_and(|last| last.is_final(*due_unix_nano))
+        });
+        let mut windows = inner_windows(&versions, time);
+        let mut outdated = BTreeSet::new();
+        windows.extend(due.into_keys());
+        for run in Vec::from_iter(windows).chunk_by(|earlier: &Window, later| earlier.0 + 1 == later.0) {
+            let time_unix_nano =
+                time.start.max(run[0].start_unix_nano())..time.end.min(run[run.len() - 1].end_unix_nano());
+            if !time_unix_nano.is_empty() {
+                outdated.extend(
+                    checkpoints.outdated(&self.query(FingerprintsRequest { signal, time_unix_nano }).await?),
+                );
+            }
+        }
+        // The statistics outlive deleted rows, as they do expired ones.
+        outdated.retain(|minute| !checkpoints.before_deletion.contains(minute));
+        let mut without_rows = lost.difference(&outdated);
+        if let Some(first) = without_rows.next() {
+            self.warnings.push(format!(
+                "counts may be too low: the stored statistics of {} minutes from {} on are incomplete, and no {} remain to \
+                 compute them again",
+                1 + without_rows.count(),
+                humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(first.start_unix_nano())),
+                signal.name(),
+            ));
+        }
+        Ok(outdated)
+    }
+
+    /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
+    async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
+        let signal = self.signal;
+        let outdated = self.outdated(time).await?;
+        let mut minutes = Minute::of(time.start)..Minute::of(time.end);
+        let scanned = outdated.len();
+        let rolled_up = self.range.expired.map(|Expired { resolution, end }| {
+            // Minutes whose aggregates have expired before their rows are scanned instead.
+            let first_scanned =
+                outdated.first().map(|first| Minute::of(align(first.start_unix_nano(), resolution)));
+            let end = first_scanned.into_iter().fold(end, Minute::min).clamp(minutes.start, minutes.end);
+            (resolution, std::mem::replace(&mut minutes.start, end)..end)
+        });
+        if let Some((resolution, minutes)) = rolled_up.as_ref().filter(|(_, minutes)| !minutes.is_empty()) {
+            let days = Day::of(minutes.start.window())..Day(Day::of(minutes.end.window()).0 + 1);
+            let coverage = self.query(CoverageRequest { days, resolutions: vec![*resolution] }).await?;
+            self.warnings.extend(coverage.loss_warning(*resolution, minutes.end.start_unix_nano()));
+        }
+        let mut totals = self
+            .query(StoredRequest {
+                signal,
+                minutes,
+                except: outdated.clone(),
+                rolled_up,
+                only_calls: self.only_calls,
+            })
+            .await?
+            .0;
+        if scanned > 0 {
+            let names = AdmittedNames::default();
+            let request = ComputeRequest {
+                signal,
+                minutes: outdated,
+                by_minute: false,
+                names,
+                with_internal_roots: true,
+            };
+            let computed = compute(self.range.state, self.range.tenant, request).await?;
+            totals.merge(self.keep(computed));
+        }
+        Ok((totals, scanned))
+    }
+}
