@@ -20,8 +20,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The number of cancellations that were requested and still exist. While it is zero, a cancellation point costs one load.
-static ARMED: AtomicUsize = AtomicUsize::new(0);
+/// The number of cancellations that were requested and still exist, and of [writes in flight](crate::WriteInFlight). While it is
+/// zero, a cancellation point costs one load.
+pub(crate) static ARMED: AtomicUsize = AtomicUsize::new(0);
 
 type Condition = Box<dyn Fn() -> bool>;
 
@@ -34,17 +35,19 @@ thread_local! {
 struct Cancelled;
 
 /// Unwinds if the current thread's work has been cancelled. Call it in every loop that input can make long, but not
-/// while shared state is inconsistent. It does not invoke the panic hook.
+/// while shared state is inconsistent. It does not invoke the panic hook. A thread of a low priority may also yield the CPU
+/// to a write here.
 #[inline(always)]
 pub fn cancellation_point() {
     if ARMED.load(Ordering::Relaxed) != 0 {
-        unwind_if_cancelled();
+        yield_or_unwind();
     }
 }
 
 #[cold]
 #[inline(never)]
-fn unwind_if_cancelled() {
+fn yield_or_unwind() {
+    crate::preemption::yield_if_due();
     // Unwinding from a destructor that already runs during unwinding would abort the process.
     if CONDITIONS.with_borrow(|all| all.iter().any(|holds| holds())) && !std::thread::panicking() {
         resume_unwind(Box::new(Cancelled));

@@ -17,6 +17,7 @@ pub mod net;
 pub mod objects;
 pub mod machine;
 pub mod open_files;
+pub mod preemption;
 pub mod random;
 pub mod stages;
 pub mod tasks;
@@ -35,6 +36,7 @@ pub use disk::{
 pub use mutant::mutant;
 pub use net::{Conn, Listener, Net};
 pub use objects::{Object, ObjectReads, ObjectStores, Objects, SimObjects};
+pub use preemption::WriteInFlight;
 pub use random::Random;
 pub use stages::{Stage, Stages};
 pub use tasks::{Priority, Tasks, WorkQueue, hold_until_work_ends};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::{Cancellation, Random};
+use crate::{Cancellation, Random, preemption};
 
 /// How long an idle thread of a blocking pool waits for work. tokio wakes its idle threads in turn, so with its default
 /// of 10 s, a trickle of work keeps all threads of the largest burst alive, each with its stack and allocator cache.
@@ -29,19 +29,61 @@ static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     writers.build().expect("building a runtime without I/O drivers cannot fail")
 });
 
-/// Thread pools for blocking work at [`Priority::Background`] and [`Priority::Low`]. An unprivileged thread cannot raise
-/// its priority again, so these threads run nothing else.
-static BACKGROUND: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| nice_pool("oteld-copy", 10));
-static LOW_PRIORITY: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| nice_pool("oteld-low", 19));
+/// The nice values of the priorities (ADR 86). Under contention, each step gives a thread a fifth less CPU time.
+const QUERY_NICE: i32 = 8;
+const LONG_QUERY_NICE: i32 = 12;
+const BACKGROUND_NICE: i32 = 13;
+const LOW_NICE: i32 = 19;
+
+/// Work at [`Priority::Decaying`] counts as long after this time.
+const SHORT_QUERY_MAX: Duration = Duration::from_millis(200);
+
+/// Thread pools for blocking work below [`Priority::Normal`]. An unprivileged thread cannot raise its priority again, so these
+/// threads run nothing else.
+static QUERIES: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| nice_pool("oteld-query", QUERY_NICE));
+static BACKGROUND: LazyLock<tokio::runtime::Runtime> =
+    LazyLock::new(|| nice_pool("oteld-copy", BACKGROUND_NICE));
+static LOW_PRIORITY: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| nice_pool("oteld-low", LOW_NICE));
 
 fn nice_pool(name: &str, nice: i32) -> tokio::runtime::Runtime {
     let mut pool = tokio::runtime::Builder::new_current_thread();
     // On other systems, the nice value applies to the whole process. After a failure, the priority stays normal.
     if cfg!(target_os = "linux") {
-        pool.on_thread_start(move || _ = rustix::process::setpriority_process(None, nice));
+        pool.on_thread_start(move || {
+            _ = rustix::process::setpriority_process(None, nice);
+            preemption::enable_on_this_thread();
+        });
     }
     pool.thread_name(name).thread_keep_alive(THREAD_KEEP_ALIVE);
     pool.build().expect("building a runtime without I/O drivers cannot fail")
+}
+
+/// Runs `work` on a new thread, and lowers its priority if it takes long. A thread of a pool would keep that priority.
+#[cfg(target_os = "linux")]
+fn run_decaying(work: Work) -> WorkOutput {
+    use std::sync::mpsc::{RecvTimeoutError, channel};
+
+    let (send_id, worker_id) = channel();
+    let (finished, has_finished) = channel::<()>();
+    std::thread::scope(|scope| {
+        let worker = scope.spawn(move || {
+            let _finished = finished;
+            preemption::enable_on_this_thread();
+            _ = send_id.send(rustix::thread::gettid());
+            work()
+        });
+        if has_finished.recv_timeout(SHORT_QUERY_MAX) == Err(RecvTimeoutError::Timeout)
+            && let Ok(id) = worker_id.recv()
+        {
+            _ = rustix::process::setpriority_process(Some(id), LONG_QUERY_NICE);
+        }
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+#[cfg(not(target_os = "linux"))]
+fn run_decaying(work: Work) -> WorkOutput {
+    work()
 }
 
 tokio::task_local! {
@@ -61,11 +103,18 @@ pub fn hold_until_work_ends<F: Future>(
 /// The CPU priority of the work that a task passes to [`Tasks::blocking`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Priority {
+    /// For writes, and for the work that they depend on.
     #[default]
     Normal,
+    /// Yields the CPU to writes. In a request to another node it is `Normal`, which version 0.1.0 knows.
+    #[serde(rename(serialize = "Normal"))]
+    Query,
+    /// For a scan that may be long. It starts as [`Priority::Query`], and after 200 ms also yields to short queries.
+    #[serde(skip)]
+    Decaying,
     /// Yields the CPU to other work, but runs at full speed on idle cores.
     Low,
-    /// Same as [`Priority::Low`], but keeps about a tenth of a busy core. For work that must finish under any load.
+    /// Same as [`Priority::Low`], but keeps a twentieth of a core that writes would fill. For work that must finish under any load.
     Background,
 }
 
@@ -102,6 +151,8 @@ type SpawnWork = fn(Work) -> JoinHandle<WorkOutput>;
 fn spawn_at_current_priority(work: Work) -> JoinHandle<WorkOutput> {
     match Priority::current() {
         Priority::Normal => tokio::task::spawn_blocking(work),
+        Priority::Query => QUERIES.spawn_blocking(work),
+        Priority::Decaying => QUERIES.spawn_blocking(|| run_decaying(work)),
         Priority::Low => LOW_PRIORITY.spawn_blocking(work),
         Priority::Background => BACKGROUND.spawn_blocking(work),
     }
@@ -334,9 +385,27 @@ mod tests {
         let tasks = Tasks::threads();
         let nice = || rustix::process::getpriority_process(None).unwrap();
         let normal = nice();
-        assert!(Priority::Background.scope(tasks.blocking(nice)).await >= 10);
+        assert!(Priority::Background.scope(tasks.blocking(nice)).await >= BACKGROUND_NICE);
         assert_eq!(Priority::Low.scope(tasks.blocking(nice)).await, 19);
         assert_eq!((tasks.blocking(nice).await, nice()), (normal, normal));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_long_query_loses_priority_and_the_next_one_has_it_again() {
+        let tasks = Tasks::threads();
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let of_queries = Priority::Query.scope(tasks.blocking(nice)).await;
+        assert!(of_queries >= QUERY_NICE);
+        let await_decay = move || {
+            let deadline = std::time::Instant::now() + Duration::from_secs(60);
+            while nice() < LONG_QUERY_NICE && std::time::Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            nice()
+        };
+        assert!(Priority::Decaying.scope(tasks.blocking(await_decay)).await >= LONG_QUERY_NICE);
+        assert_eq!(Priority::Query.scope(tasks.blocking(nice)).await, of_queries);
     }
 
     #[tokio::test]

@@ -32,6 +32,7 @@ impl Appender {
     /// Appends a batch. Returns once all rows that the reply acknowledges are durable on this node.
     pub async fn append(&self, request: AppendRequest) -> AppendReply {
         let _timer = self.stages.time(Stage::Append);
+        let _in_flight = oteld_env::WriteInFlight::begin();
         let sequence = request.sequence;
         match self.try_append(request).await {
             Ok(parts) => AppendReply { sequence, refusal: None, parts },

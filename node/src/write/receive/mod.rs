@@ -156,6 +156,7 @@ impl ReceiveState {
         mut ticket: Ticket,
     ) -> Result<IngestOutcome, Failure> {
         let _whole = self.stages.time(Stage::Receive);
+        let _in_flight = oteld_env::WriteInFlight::begin();
         let count = self.metrics.of(export.signal, export.protocol);
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;
