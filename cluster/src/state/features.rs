@@ -29,6 +29,8 @@ pub enum Feature {
     SegmentVersion2,
     /// Enables the leaf request for the changes since an earlier read, and thus the result cache.
     ChangeLogs,
+    /// Enables the estimates of TraceQL metrics, whose bounds need further fields in the leaves' replies.
+    Estimates,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -44,7 +46,8 @@ impl Feature {
             | Feature::InternalRootStatistics
             | Feature::ExceptionRecords
             | Feature::SegmentVersion2
-            | Feature::ChangeLogs => 2,
+            | Feature::ChangeLogs
+            | Feature::Estimates => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

@@ -49,7 +49,7 @@ pub(super) fn clip<'a>(extent: Extent<'a>, range: &Range<u64>) -> Option<Extent<
 }
 
 /// Sorts ranges, and merges those that are at most `gap_max` bytes apart.
-pub(super) fn coalesce(mut ranges: Vec<Range<u64>>, gap_max: u64) -> Vec<Range<u64>> {
+pub fn coalesce(mut ranges: Vec<Range<u64>>, gap_max: u64) -> Vec<Range<u64>> {
     ranges.retain(|range| !range.is_empty());
     ranges.sort_unstable_by_key(|range| range.start);
     ranges.dedup_by(|next, merged| {

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use bucket::Bucket;
 pub use cache::{BlockCache, BlockCacheOptions, BlockKey, CacheTier, ObjectReads, OpenBlockCache, TierStats};
 pub use connect::{UrlError, check_url};
+pub use extents::coalesce;
 pub use sim::SimObjects;
 
 /// Name and size of an object. Names are never reused, so cached blocks never go stale.

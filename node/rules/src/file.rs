@@ -339,7 +339,7 @@ fn check_traceql(text: &str) -> Result<(), QueryError> {
             let request = MetricsRequest::new(aggregation, Intervals::one(0..1));
             LeafRequest::from(request).check_subqueries(&limits)
         }),
-        MetricsQuery::Compare(_) => Err(QueryError::bad("a rule cannot use compare()")),
+        MetricsQuery::Compare(..) => Err(QueryError::bad("a rule cannot use compare()")),
     }
 }
 

@@ -42,7 +42,7 @@ impl Tenants {
             )));
         };
         state.usage.lock().queries += 1;
-        let priority = if slot.is_some() { Priority::Low } else { Priority::Normal };
+        let priority = if slot.is_some() { Priority::Low } else { Priority::Query };
         let started = Instant::now();
         let output = state.queries.run(slot, hold_until_work_ends(permit, priority.scope(query))).await;
         state.usage.lock().query_microseconds += started.elapsed().as_micros() as u64;
@@ -84,7 +84,7 @@ mod tests {
         let tenants = Tenants::with_policies(Policies::default());
         run(&tenants, "quiet", 0).await.unwrap();
         let burst = join_all((0..3).map(|_| run(&tenants, "burst", 5))).await;
-        assert!(burst.into_iter().flatten().eq([Priority::Normal, Priority::Low, Priority::Low]));
+        assert!(burst.into_iter().flatten().eq([Priority::Query, Priority::Low, Priority::Low]));
     }
 
     #[tokio::test(start_paused = true)]
@@ -96,7 +96,7 @@ mod tests {
             (run(&tenants, "quiet", 1).await.unwrap(), started.elapsed())
         };
         let (flood, quiet) = tokio::join!(join_all((0..64).map(|_| run(&tenants, "flood", 5))), quiet);
-        assert_eq!(quiet, (Priority::Normal, Duration::from_secs(2)));
+        assert_eq!(quiet, (Priority::Query, Duration::from_secs(2)));
         assert!(
             flood.iter().all(Result::is_ok)
                 && flood[32..].iter().flatten().all(|priority| *priority == Priority::Low)

@@ -1,6 +1,7 @@
 //! Interface between the query APIs and the cluster: sends a leaf request (the storage-side part of a query)
 //! to the storage nodes and collects their replies.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::result_cache::ResultCache;
+use oteld_query::traceql::ShardSample;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use tokio::time::{Instant, timeout_at};
 
@@ -80,6 +82,8 @@ pub struct LeafOptions {
     pub skips_usage: bool,
     /// The least revision of the tombstones that the storage nodes must apply (PROTOCOL, D6).
     pub tombstone_revision_min: u64,
+    /// Reads only these shards.
+    pub sample: Option<ShardSample>,
 }
 
 /// A query's timeout and the resulting deadline.
@@ -123,6 +127,11 @@ pub trait LeafClient: Send + Sync {
     /// a layout, each series is in one shard.
     fn layout_start_unix_nano(&self, _time_unix_nano: u64) -> u64 {
         0
+    }
+
+    /// Returns the greatest common divisor of the shard counts of the layouts in a time range. The default of 1 allows no sample.
+    fn shard_count_divisor(&self, _time_unix_nano: &Range<u64>) -> u32 {
+        1
     }
 
     /// Returns the retention period of a tenant's raw metrics; 0 if they are kept forever.

@@ -112,8 +112,17 @@ impl Leaf {
         } else {
             pool.share(&tenant, limits.tenant_memory_bytes_max)
         };
-        let priority: Priority = limits.priority;
-        let permits = &self.permits[priority as usize];
+        // A request for changes needs no permit, because it usually saves a scan.
+        let reads_rows = !matches!(query, oteld_query::LeafRequest::Changes(_));
+        let (priority, permits) = match limits.priority {
+            Priority::Low => (Priority::Low, &self.permits[1]),
+            Priority::Background => (Priority::Background, &self.permits[2]),
+            // The front limits the partitions of the requests that it knows to be short. Rules must be on time however long they take.
+            _ if request.partitions_max > 0 || !reads_rows || limits.is_internal => {
+                (Priority::Query, &self.permits[0])
+            }
+            _ => (Priority::Decaying, &self.permits[0]),
+        };
         let rows_max = limits.rows_scanned_max;
         let bytes_max = limits.bytes_scanned_max;
         let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
@@ -123,10 +132,10 @@ impl Leaf {
             refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
         };
         // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
-        let place = match query {
-            // It reads no rows, and usually saves a scan.
-            oteld_query::LeafRequest::Changes(_) => None,
-            _ => Some(timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?),
+        let place = if reads_rows {
+            Some(timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?)
+        } else {
+            None
         };
         progress.enter(SCAN_STAGE);
         let scanning = self.env.stages.time(Stage::Scan);
@@ -184,9 +193,7 @@ impl Leaf {
         let configs = self.barrier.fence.shard_configs();
         let shares = divide(shards, count, |shard| configs.get(shard)?.until);
         let parts = shares.into_iter().enumerate().map(|(index, share)| match partitioning {
-            Partitioning::ByLogPage => {
-                (pin.log_partition(index, count, share), shards.iter().copied().collect())
-            }
+            Partitioning::ByStore => (pin.partition(index, count, share), shards.iter().copied().collect()),
             _ => (pin.clone(), share),
         });
         parts.collect()
@@ -208,11 +215,14 @@ impl Leaf {
 
 /// Returns how many threads a scan of this many shards can use. `partitions_max` is the front's limit, or 0.
 fn threads_wanted(partitioning: Partitioning, shards: usize, partitions_max: u32) -> usize {
-    match (partitioning, partitions_max) {
-        (Partitioning::None, _) => 1,
-        (_, 0) => shards / PARTITION_SHARDS_MIN,
-        (_, max) => (shards / PARTITION_SHARDS_MIN).min(max as usize),
-    }
+    let by_shards = shards / PARTITION_SHARDS_MIN;
+    let threads = match partitioning {
+        Partitioning::None => 1,
+        Partitioning::ByShard => by_shards,
+        // The few shards of a sample can have many windows.
+        Partitioning::ByStore => by_shards.max(shards.min(2)),
+    };
+    if partitions_max == 0 { threads } else { threads.min(partitions_max as usize) }
 }
 
 /// Divides sorted shards into `count` shares. Most queries read one layout, identified here by its end, so each layout

@@ -273,7 +273,7 @@ impl<'a> Table<'a> {
     }
 
     /// Decodes the selected values of a column; `None` if the table lacks it.
-    pub(crate) fn find<T>(
+    pub fn find<T>(
         &mut self,
         column: Column,
         selection: &Selection,

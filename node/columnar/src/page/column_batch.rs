@@ -10,6 +10,7 @@ use foldhash::HashMap;
 
 use super::attribute_table::AttributeTable;
 use super::record_classes::CLASSES;
+use super::start_seconds::{self, START_SECONDS};
 use super::{OpenPage, PageColumns, Projection, REFERENCE, StreamField, StreamList, logs, metrics, spans};
 use crate::column::gather::{self, Positions, SparsePositions};
 use crate::column::{Column, Effort, FormatError, Selection, Vector, retain_by_mask, values};
@@ -255,6 +256,20 @@ impl<'a> ColumnBatch<'a> {
             Ok(times.into_iter().map(|time| time as u64).collect())
         });
         times.map(Vec::as_slice)
+    }
+
+    /// Returns `classify` of each span's start, rounded up to a second and in Unix nanoseconds. That reads far fewer bytes than
+    /// [`Self::times`]. Returns `None` if the page does not record these seconds, or has log records.
+    pub fn map_start_seconds(
+        &self,
+        classify: impl FnMut(u64) -> u32,
+    ) -> Result<Option<Vec<u32>>, FormatError> {
+        let has_spans = self.page.signal == Signal::Traces && !self.is_empty();
+        let Some(mut reader) = (if has_spans { self.page.column(START_SECONDS)? } else { None }) else {
+            return Ok(None);
+        };
+        let classes = start_seconds::map(&mut reader, self.page.rows.count(), classify)?;
+        Ok(Some(self.positions().take(classes)))
     }
 
     /// Returns span durations in nanoseconds, or 0 for a span that ends before it starts.

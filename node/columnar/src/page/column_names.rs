@@ -39,7 +39,7 @@ const LOGS: [&str; 18] = [
     "arrival time",
     "observed time",
 ];
-const SPANS: [&str; 21] = [
+const SPANS: [&str; 22] = [
     "stream",
     "trace id",
     "span id",
@@ -61,6 +61,7 @@ const SPANS: [&str; 21] = [
     "events",
     "links",
     "parent offset",
+    "start second",
 ];
 
 /// Returns the display name of a column, or `column <id>` for an unknown id.

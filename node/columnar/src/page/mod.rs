@@ -26,6 +26,7 @@ mod record_classes;
 mod record_columns;
 mod samples;
 mod spans;
+mod start_seconds;
 mod stream_fields;
 mod structured_lines;
 
@@ -56,6 +57,7 @@ pub use record_classes::append_record_classes;
 pub use samples::{Cell, Samples, ValueColumn};
 pub use samples::{PointProjection, ValueRef};
 pub use spans::{KEY_COLUMNS as SPAN_KEY_COLUMNS, TRACE_ID as SPAN_TRACE_ID};
+pub use start_seconds::append_start_seconds;
 pub use stream_fields::{StreamField, StreamIndex, StreamList};
 
 /// Column with the dictionary index of each row's series or stream.
@@ -63,7 +65,11 @@ pub const REFERENCE: Column = Column::first(1);
 
 /// Returns the first version of segments that can have the page column `id`.
 pub fn version_of_column(id: u32) -> SegmentVersion {
-    if Blocks::ALL.iter().any(|blocks| blocks.contains(id)) { SegmentVersion::V2 } else { SegmentVersion::V1 }
+    if id == start_seconds::START_SECONDS.id() || Blocks::ALL.iter().any(|blocks| blocks.contains(id)) {
+        SegmentVersion::V2
+    } else {
+        SegmentVersion::V1
+    }
 }
 
 /// Encodes `rows` as a page. `names` has the dictionary index of each row's series or stream.

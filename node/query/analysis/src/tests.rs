@@ -263,7 +263,7 @@ async fn patterns_match_their_lines_regardless_of_storage() {
     let budget = ScanBudget::unlimited();
     let request = |query: &str| PatternsRequest::new(query, HOUR, 60_000 * MS, &limits).unwrap();
     let all = request(r#"{service_name="shop"}"#);
-    let replies = stored.on_log_partitions(&budget, |context| patterns::leaf(context, &all).unwrap());
+    let replies = stored.on_partitions(&budget, |context| patterns::leaf(context, &all).unwrap());
     let patterns = LineCounts::merge_all(replies).into_patterns(&budget).unwrap();
     assert_eq!(patterns, run(&model, patterns::leaf, all).into_patterns(&budget).unwrap());
 

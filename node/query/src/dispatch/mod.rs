@@ -161,8 +161,8 @@ pub enum Partitioning {
     /// Each partition would repeat most of the work, as in a lookup or an unfiltered search.
     None,
     ByShard,
-    /// See `Pin::log_partition` in the store.
-    ByLogPage,
+    /// The store divides each scan; see its `Pin::partition`.
+    ByStore,
 }
 
 impl LeafRequest {
@@ -185,8 +185,10 @@ impl LeafRequest {
             Self::Names(request) if !request.of.has_filter() => Partitioning::None,
             Self::Traces(request) if request.trace_ids.len() == 1 => Partitioning::None,
             Self::LogEntries(_) | Self::LogSamples(_) | Self::LogVolumes(_) | Self::Patterns(_) => {
-                Partitioning::ByLogPage
+                Partitioning::ByStore
             }
+            Self::SpanMetrics(request) if !request.needs_whole_traces() => Partitioning::ByStore,
+            Self::Compare(request) if !request.needs_whole_traces() => Partitioning::ByStore,
             Self::Samples(_)
             | Self::Search(_)
             | Self::Traces(_)

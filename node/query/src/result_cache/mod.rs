@@ -42,6 +42,20 @@ struct Key {
     magnitude: u32,
 }
 
+impl Key {
+    fn of(tenant: &Tenant, query: &RangeQuery) -> Self {
+        let Timeline { start_ms, step_ms, .. } = query.steps;
+        Key {
+            tenant: tenant.clone(),
+            signal: query.signal,
+            text: query.text.clone(),
+            step_ms,
+            phase_ms: start_ms.rem_euclid(step_ms),
+            magnitude: query.steps.steps().ilog2(),
+        }
+    }
+}
+
 struct Entry {
     steps: Timeline,
     version: DataVersion,
@@ -94,18 +108,18 @@ impl ResultCache {
         self.is_enabled && steps.steps() > 1
     }
 
+    /// Returns whether an entry has at least nine tenths of the steps of a query. Some of them may have changed.
+    pub fn has_most_steps(&self, tenant: &Tenant, query: &RangeQuery) -> bool {
+        self.entries.get(&Key::of(tenant, query)).is_some_and(|entry| {
+            let missing = stale_steps::find(query, &entry.steps, std::iter::empty());
+            missing.iter().map(Range::len).sum::<usize>() * 10 <= query.steps.steps()
+        })
+    }
+
     /// Finds the entry of a query that the cache [accepts](Self::accepts). If an equal query is running, first waits for its
     /// result. It waits only once, so queries that fail or cannot be stored do not run one after the other.
     pub async fn lookup(self: &Arc<Self>, tenant: &Tenant, query: RangeQuery) -> Lookup {
-        let Timeline { start_ms, step_ms, .. } = query.steps;
-        let key = Key {
-            tenant: tenant.clone(),
-            signal: query.signal,
-            text: query.text.clone(),
-            step_ms,
-            phase_ms: start_ms.rem_euclid(step_ms),
-            magnitude: query.steps.steps().ilog2(),
-        };
+        let key = Key::of(tenant, &query);
         let finished = match self.begin(&key) {
             Ok(finished) => Some(finished),
             Err(mut other) => {

@@ -9,7 +9,7 @@ pub mod cost;
 
 pub use differential::Differential;
 pub use generate::{attributes, expand, padding, pick, stream};
-pub use oteld_store::Floors;
+pub use oteld_store::{Floors, StoreOptions};
 pub use store::{SHARDS, START, TestStore, UNSPLIT_SHARDS};
 
 use oteld_query_foundation::{LeafContext, QueryError};

@@ -87,8 +87,8 @@ impl TestStore {
         self
     }
 
-    /// Runs `leaf` on each of three log partitions.
-    pub fn on_log_partitions<T, C: FromIterator<T>>(
+    /// Runs `leaf` on each of three partitions of the store.
+    pub fn on_partitions<T, C: FromIterator<T>>(
         &self,
         budget: &ScanBudget,
         leaf: impl Fn(&LeafContext<'_>) -> T,
@@ -96,7 +96,7 @@ impl TestStore {
         let limits = &Limits::default();
         let shards = || Arc::new((0..SHARDS).map(Shard).collect());
         let share = |index| (0..SHARDS).skip(index).step_by(3).map(Shard).collect();
-        let pins = (0..3).map(|index| self.store.pin().log_partition(index, 3, share(index)));
+        let pins = (0..3).map(|index| self.store.pin().partition(index, 3, share(index)));
         pins.map(|pin| {
             leaf(&LeafContext { scan: &pin, tenant: Tenant::default(), shards: shards(), budget, limits })
         })

@@ -26,6 +26,21 @@ impl Spanset {
         Spanset::Filter(Expr::Const(true))
     }
 
+    /// Returns whether a span's match can depend on the other spans of its trace.
+    pub fn needs_whole_traces(&self) -> bool {
+        let mut has_trace_field = false;
+        self.fields(&mut |field| has_trace_field |= field.is_trace_level());
+        let root = match self {
+            Spanset::Pipeline { of, stages }
+                if stages.iter().all(|stage| matches!(stage, Stage::Select(_))) =>
+            {
+                of
+            }
+            root => root,
+        };
+        has_trace_field || !matches!(root, Spanset::Filter(_))
+    }
+
     /// Calls `visit` for each field that the query references.
     pub fn fields<'a>(&'a self, visit: &mut dyn FnMut(&'a Field)) {
         match self {
@@ -165,9 +180,20 @@ pub enum MetricsQuery {
         expression: SeriesExpr,
         /// The maximum number of exemplars, if the query has the hint `exemplars`.
         exemplars_max: Option<usize>,
+        sample: SampleHint,
     },
     /// `compare()`, which cannot be part of an expression.
-    Compare(Comparison),
+    Compare(Comparison, SampleHint),
+}
+
+/// The hint `sample`, with which a query accepts an estimate.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum SampleHint {
+    Exact,
+    /// `sample=true`: as many traces as a useful estimate needs.
+    Adaptive,
+    /// `sample=0.1`: at least this share of the traces, which is above 0 and at most 1.
+    Share(f64),
 }
 
 /// An expression over the series of metrics functions: `100 * ({ … } | rate()) / ({ … } | rate())`.

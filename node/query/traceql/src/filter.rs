@@ -26,6 +26,7 @@ pub(super) struct Filter {
     pub(super) projection: SpanProjection,
     /// The trace-level fields that the query reads.
     pub(super) trace_fields: BTreeSet<Field>,
+    needs_whole: bool,
 }
 
 #[derive(Debug)]
@@ -76,7 +77,12 @@ impl Filter {
     pub(super) fn new(query: &Spanset) -> Result<Self, QueryError> {
         let mut trace_fields = BTreeSet::new();
         query.fields(&mut |field| trace_fields.extend(field.is_trace_level().then(|| field.clone())));
-        Ok(Filter { root: Set::new(query)?, projection: SpanProjection::of(query, []), trace_fields })
+        Ok(Filter {
+            root: Set::new(query)?,
+            projection: SpanProjection::of(query, []),
+            trace_fields,
+            needs_whole: query.needs_whole_traces(),
+        })
     }
 
     /// Evaluates the query on a complete trace. Returns no spansets if the trace does not match.
@@ -92,11 +98,7 @@ impl Filter {
 
     /// Returns whether evaluation needs the complete trace, because a span's match can depend on other spans.
     pub(super) fn needs_whole(&self) -> bool {
-        let root = match &self.root {
-            Set::Pipeline { of, stages } if stages.iter().all(|stage| matches!(stage, Stage::Select)) => of,
-            root => root,
-        };
-        !matches!(root, Set::Filter { .. }) || !self.trace_fields.is_empty()
+        self.needs_whole
     }
 
     /// Returns whether a span may satisfy one of the query's span filters. A trace is found only through such

@@ -15,10 +15,12 @@ use serde::{Deserialize, Serialize};
 use super::ast::{Aggregation, Field, MetricsFunction, Spanset};
 use super::cell_histograms::CellHistograms;
 use super::columns::Column;
+use super::confidence::TraceMoments;
 use super::filter::Filter;
 use super::group_key;
 use super::names::ValueKind;
 use super::projection::SpanProjection;
+use super::replicates::Replicates;
 use super::slices::{AggregateSize, MemoryUse};
 use super::span_scan::{self, Needs, Spans};
 pub use super::summary::{Exemplar, Histogram, Summary};
@@ -94,6 +96,9 @@ pub struct MetricsRequest {
     /// Whether the front can repeat the request with fewer intervals. The node then stops if it needs much memory.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_divisible: bool,
+    /// Whether the shards are a sample. The reply then has what the front needs to bound its estimate.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_sample: bool,
 }
 
 impl MetricsRequest {
@@ -109,7 +114,13 @@ impl MetricsRequest {
             with_exemplars: false,
             is_intermediate: false,
             is_divisible: false,
+            is_sample: false,
         }
+    }
+
+    /// Returns false if the request reads only single spans, by their start.
+    pub fn needs_whole_traces(&self) -> bool {
+        self.query.needs_whole_traces() || self.by.iter().chain(&self.of).any(Field::is_trace_level)
     }
 }
 
@@ -124,6 +135,9 @@ pub struct MetricsReply {
     /// The histogram and the exemplar of each cell, if the request asks for them.
     histograms: Vec<Histogram>,
     exemplars: Vec<Option<Exemplar>>,
+    /// The moments of each cell of a sample.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    moments: Vec<TraceMoments>,
     /// The number of traces evaluated as a whole; 0 if the query needs only spans.
     pub inspected_traces: u64,
     pub inspected_spans: u64,
@@ -145,15 +159,16 @@ pub fn leaf(context: &LeafContext<'_>, request: &MetricsRequest) -> Result<Metri
         filled_buckets: HashSet::default(),
         histograms: CellHistograms::new(budget),
         exemplars: Vec::new(),
+        replicates: Replicates::new(budget),
         memory: budget.reservation(),
     };
     let fields = || request.by.iter().chain(&request.of);
     let by: Vec<String> = request.by.iter().map(Field::to_string).collect();
     budget.profile().describe(|| format!("filter spans | aggregate by ({})", by.join(", ")));
     let projection = SpanProjection::of(&request.query, fields());
-    let needs_whole = fields().any(Field::is_trace_level);
+    let needs_whole = request.needs_whole_traces();
     // Each slice of whole traces would read its own margin, and could cut a trace at a long pause.
-    let may_stop = request.is_divisible && !needs_whole && !filter.needs_whole();
+    let may_stop = request.is_divisible && !needs_whole;
     let mut memory_use = MemoryUse::Low;
     let needs = if needs_whole { Needs::WholeTraces } else { Needs::StartingSpans };
     let inspected = span_scan::scan(context, time, &filter, projection, needs, &mut |spans| {
@@ -184,6 +199,8 @@ struct Aggregator<'a> {
     histograms: CellHistograms<'a>,
     /// The exemplar of each cell, if requested.
     exemplars: Vec<Option<Exemplar>>,
+    /// Empty unless the shards are a sample.
+    replicates: Replicates<'a>,
     memory: MemoryReservation<'a>,
 }
 
@@ -217,6 +234,13 @@ impl Aggregator<'_> {
         if self.request.with_exemplars {
             self.add_exemplars(spans, &mask, &cells, values.as_deref())?;
         }
+        if self.request.is_sample {
+            let mut trace_ids = spans.trace_ids()?;
+            retain_by_mask(&mut trace_ids, &mask);
+            // The bounds of quantiles and buckets depend only on counts.
+            let summed = values.as_deref().filter(|_| !self.request.with_histogram);
+            self.replicates.add(&cells, &trace_ids, summed, self.grid.len())?;
+        }
         if self.request.with_histogram {
             self.histograms.add(&cells, values.as_deref().unwrap_or_default(), self.grid.len())?;
         }
@@ -229,7 +253,10 @@ impl Aggregator<'_> {
     /// Excludes the memory of the scan, much of which a shorter time range would not save.
     fn size(&self) -> AggregateSize {
         AggregateSize {
-            cell_bytes: self.grid.memory_bytes() + self.histograms.histogram_bytes() + self.memory.bytes(),
+            cell_bytes: self.grid.memory_bytes()
+                + self.histograms.histogram_bytes()
+                + self.replicates.memory_bytes()
+                + self.memory.bytes(),
             other_bytes: self.groups.memory_bytes() + self.histograms.buffer_bytes(),
             filled_fraction: self.filled_buckets.len() as f64 / f64::from(self.request.intervals.count),
         }
@@ -274,6 +301,8 @@ impl Aggregator<'_> {
         self.memory.add(size_of_val(&of_cells[..]))?;
         let mut histograms = Vec::with_capacity(of_cells.len());
         let mut exemplars = Vec::with_capacity(self.exemplars.len());
+        let mut moments = Vec::with_capacity(if self.request.is_sample { self.grid.len() } else { 0 });
+        self.memory.add(moments.capacity() * size_of::<TraceMoments>())?;
         let mut groups = PartialsWriter::default();
         let mut intervals = Vec::new();
         self.grid.try_for_each(&self.groups, budget, |group, cells| {
@@ -283,11 +312,18 @@ impl Aggregator<'_> {
                 intervals.push((bucket - 1, statistics));
                 histograms.extend(of_cells.get_mut(*cell as usize).map(std::mem::take));
                 exemplars.extend(self.exemplars.get(*cell as usize));
+                moments.extend(self.replicates.moments(*cell));
             }
             groups.push(self.groups.key(group), &intervals, budget)
         })?;
         self.memory.keep();
-        Ok(MetricsReply { groups: groups.finish(), histograms, exemplars, ..MetricsReply::default() })
+        Ok(MetricsReply {
+            groups: groups.finish(),
+            histograms,
+            exemplars,
+            moments,
+            ..MetricsReply::default()
+        })
     }
 }
 
@@ -314,7 +350,10 @@ impl MetricsReply {
     /// Estimates the memory size in bytes.
     pub fn bytes(&self) -> usize {
         let histograms = self.histograms.iter().map(|histogram| size_of_val(histogram) + histogram.bytes());
-        self.groups.bytes() + size_of_val(&self.exemplars[..]) + histograms.sum::<usize>()
+        self.groups.bytes()
+            + size_of_val(&self.exemplars[..])
+            + size_of_val(&self.moments[..])
+            + histograms.sum::<usize>()
     }
 
     pub(super) fn has_spans(&self) -> bool {
@@ -351,11 +390,12 @@ pub fn merge(
     let summary = |cells: &[Cell]| {
         let mut summary = Summary::new(&partials::total(cells), Histogram::default());
         for Cell { reply, position, .. } in cells {
-            let MetricsReply { histograms, exemplars, .. } = &replies[*reply];
+            let MetricsReply { histograms, exemplars, moments, .. } = &replies[*reply];
             histograms
                 .get(*position)
                 .into_iter()
                 .for_each(|histogram| summary.buckets.merge(histogram.0.iter().copied()));
+            summary.moments += moments.get(*position).copied().unwrap_or_default();
             let exemplar = exemplars.get(*position).copied().flatten();
             summary.exemplar = if exemplar > summary.exemplar { exemplar } else { summary.exemplar };
         }

@@ -12,7 +12,7 @@ mod unfinished;
 
 use oteld_query_foundation::QueryError;
 
-use super::ast::{Aggregation, Computed, Expr, Relation, Spanset, Stage, StructuralMode, Value};
+use super::ast::{Aggregation, Computed, Expr, Relation, SampleHint, Spanset, Stage, StructuralMode, Value};
 use super::lexer::{Position, Token, error_at, tokens};
 use condition::Operand;
 pub use fields::parse_field;
@@ -230,10 +230,9 @@ impl Parser {
         Ok(Spanset::Filter(expr))
     }
 
-    /// Parses optional `with (...)` hints and the end of the query, and returns the requested number of exemplars.
-    /// Other hints tune Tempo or permit approximation, and are ignored: results are exact, and the most recent ones.
-    fn hints(&mut self) -> Result<Option<usize>, QueryError> {
-        let mut exemplars = None;
+    /// Parses optional `with (...)` hints and the end of the query. Ignores those that tune Tempo or permit other approximations.
+    fn hints(&mut self) -> Result<Hints, QueryError> {
+        let mut hints = Hints::default();
         if self.take_word("with") {
             self.expect("(")?;
             loop {
@@ -248,9 +247,10 @@ impl Parser {
                 };
                 match (hint.as_str(), value) {
                     ("exemplars", Value::Bool(wanted)) => {
-                        exemplars = Some(if wanted { EXEMPLARS } else { 0 })
+                        hints.exemplars = Some(if wanted { EXEMPLARS } else { 0 })
                     }
-                    ("exemplars", Value::Int(count)) => exemplars = Some(count.try_into().unwrap_or(0)),
+                    ("exemplars", Value::Int(count)) => hints.exemplars = Some(count.try_into().unwrap_or(0)),
+                    ("sample" | "trace_sample", value) => hints.sample = Some(sample_hint(&value)),
                     // Ignoring it would change the result.
                     ("extrapolate", Value::Bool(true)) => {
                         return Err(QueryError::not_supported("the query hint extrapolate"));
@@ -263,7 +263,22 @@ impl Parser {
             }
             self.expect(")")?;
         }
-        if self.peek().is_some() { Err(self.unexpected("the end of the query")) } else { Ok(exemplars) }
+        if self.peek().is_some() { Err(self.unexpected("the end of the query")) } else { Ok(hints) }
+    }
+}
+
+#[derive(Default)]
+struct Hints {
+    exemplars: Option<usize>,
+    sample: Option<SampleHint>,
+}
+
+/// Any other value asks for the exact result. Stored rules may have one, because version 0.1.0 ignored this hint.
+fn sample_hint(value: &Value) -> SampleHint {
+    match *value {
+        Value::Bool(true) => SampleHint::Adaptive,
+        Value::Float(share) if share > 0.0 && share <= 1.0 => SampleHint::Share(share),
+        _ => SampleHint::Exact,
     }
 }
 

@@ -9,6 +9,7 @@ use oteld_query_foundation::footprint::{btree_bytes, grow};
 use oteld_query_foundation::{Limits, QueryError, QueryErrorKind};
 
 use super::ast::{Aggregation, Field, MetricsFunction};
+use super::confidence::{Bounds, Estimator, design_effect_of_sum};
 use super::item::NIL;
 use super::metrics::{Exemplar, Intervals, Summary, check_limit};
 use super::names::ValueKind;
@@ -26,23 +27,27 @@ pub struct Series {
     pub samples: BTreeMap<u64, f64>,
     /// Example spans in time order, each with the key of its sample. Values have the unit of the result.
     pub exemplars: Vec<(u64, Exemplar)>,
+    /// The confidence interval of each sample of an estimate, with the same keys. Empty if the samples are exact.
+    pub bounds: BTreeMap<u64, Bounds>,
 }
 
 impl Series {
     pub(super) fn new(labels: Vec<(String, AnyValue)>, samples: BTreeMap<u64, f64>) -> Self {
-        Series { labels, samples, exemplars: Vec::new() }
+        Series { labels, samples, exemplars: Vec::new(), bounds: BTreeMap::new() }
     }
 
     /// Estimates the memory size in bytes, without the exemplars.
     pub(super) fn bytes(&self) -> usize {
         let labels =
             self.labels.iter().map(|label| size_of_val(label) + label.0.len() + label.1.memory_bytes());
-        series_bytes(labels.sum(), self.samples.len())
+        let bounds = if self.bounds.is_empty() { 0 } else { btree_bytes::<u64, Bounds>(1) };
+        series_bytes(labels.sum(), self.samples.len()) + bounds + self.bounds.len() * BOUNDS_BYTES
     }
 }
 
 /// The memory size of a sample. A map that is collected from an iterator has full nodes.
 pub(super) const SAMPLE_BYTES: usize = size_of::<(u64, f64)>();
+pub(super) const BOUNDS_BYTES: usize = size_of::<(u64, Bounds)>();
 
 fn series_bytes(label_bytes: usize, samples: usize) -> usize {
     2 * size_of::<Series>() + label_bytes + btree_bytes::<u64, f64>(1) + samples * SAMPLE_BYTES
@@ -89,6 +94,8 @@ pub(super) struct GroupAggregates<'a> {
     intervals: Intervals,
     /// Divisor for output values: 1e9 for durations (nanoseconds to seconds), otherwise 1.
     unit: f64,
+    /// Set if the aggregates are of a sample.
+    estimator: Option<Estimator>,
 }
 
 impl<'a> GroupAggregates<'a> {
@@ -100,7 +107,33 @@ impl<'a> GroupAggregates<'a> {
         intervals: Intervals,
     ) -> Self {
         let unit = if query.field.as_ref().is_some_and(Field::is_duration) { 1e9 } else { 1.0 };
-        GroupAggregates { query, labels: labels(&query.by, group), by_interval, intervals, unit }
+        GroupAggregates {
+            query,
+            labels: labels(&query.by, group),
+            by_interval,
+            intervals,
+            unit,
+            estimator: None,
+        }
+    }
+
+    /// If there is an estimator, scales counts and sums up to all traces, and adds bounds to the series.
+    pub(super) fn with_estimator(self, estimator: Option<Estimator>) -> Self {
+        GroupAggregates { estimator, ..self }
+    }
+
+    /// Returns the share of all traces that were aggregated.
+    fn share(&self) -> f64 {
+        self.estimator.map_or(1.0, |estimator| estimator.share)
+    }
+
+    /// Returns the divisor that converts a count to the unit of the result.
+    fn count_unit(&self) -> f64 {
+        if self.query.function == MetricsFunction::Rate {
+            self.intervals.step_nanos as f64 / 1e9
+        } else {
+            1.0
+        }
     }
 
     /// Returns an ascending number for each series of the group: the position of its quantile, the exponent of its
@@ -119,11 +152,60 @@ impl<'a> GroupAggregates<'a> {
     /// Estimates the memory size of each series of the group. The series share their label values.
     pub(super) fn series_bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|label| size_of_val(label) + label.0.len()).sum();
-        series_bytes(labels, self.by_interval.len())
+        let bounds = self.estimator.map_or(0, |_| btree_bytes::<u64, Bounds>(self.by_interval.len()));
+        series_bytes(labels, self.by_interval.len()) + bounds
     }
 
     /// Builds the series with one of the [`Self::ordinals`]. It has a sample in each interval in which it has spans.
     pub(super) fn series(&self, ordinal: i32) -> Series {
+        let mut series = self.series_without_bounds(ordinal);
+        if let Some(estimator) = self.estimator {
+            let usual = self.usual_design_effect();
+            series.bounds = self.values(|summary| {
+                // An interval whose sample happens to lack the large traces would get a low count and narrow bounds.
+                self.bounds(estimator, summary, self.design_effect(summary).max(usual), ordinal)
+            });
+            series.bounds.retain(|time, _| series.samples.contains_key(time));
+        }
+        series
+    }
+
+    fn design_effect(&self, summary: &Summary) -> f64 {
+        if self.query.function == MetricsFunction::Sum {
+            design_effect_of_sum(summary)
+        } else {
+            summary.moments.spans_per_trace(summary.count)
+        }
+    }
+
+    /// Returns the design effect in the interval of an average span.
+    fn usual_design_effect(&self) -> f64 {
+        let cells = || self.by_interval.iter().map(|(_, summary)| summary);
+        let weighted: f64 = cells().map(|cell| self.design_effect(cell) * cell.count as f64).sum();
+        weighted / cells().map(|cell| cell.count).sum::<u64>() as f64
+    }
+
+    fn bounds(&self, estimator: Estimator, summary: &Summary, design_effect: f64, ordinal: i32) -> Bounds {
+        match &self.query.function {
+            MetricsFunction::Rate | MetricsFunction::Count => {
+                estimator.count(summary.count, design_effect).divided_by(self.count_unit())
+            }
+            MetricsFunction::Histogram => estimator.count(summary.count_of_power(ordinal), design_effect),
+            MetricsFunction::Sum => estimator.sum(summary, design_effect).divided_by(self.unit),
+            MetricsFunction::Avg => estimator.mean(summary, design_effect).divided_by(self.unit),
+            MetricsFunction::Quantiles(quantiles) => {
+                estimator.quantile(summary, design_effect, quantiles[ordinal as usize]).divided_by(self.unit)
+            }
+            MetricsFunction::Min | MetricsFunction::Max => unreachable!("extremes are never estimated"),
+        }
+    }
+
+    /// Returns the bounds of a count in an interval in which the sample has no span; `None` if counts are exact.
+    pub(super) fn bounds_of_zero(&self, spans_per_trace: f64) -> Option<Bounds> {
+        Some(self.estimator?.count(0, spans_per_trace).divided_by(self.count_unit()))
+    }
+
+    fn series_without_bounds(&self, ordinal: i32) -> Series {
         match &self.query.function {
             MetricsFunction::Quantiles(quantiles) => {
                 let quantile = quantiles[ordinal as usize];
@@ -132,7 +214,8 @@ impl<'a> GroupAggregates<'a> {
             }
             MetricsFunction::Histogram => {
                 let bound = AnyValue::Double(f64::from(ordinal).exp2() / self.unit);
-                let mut samples = self.values(|summary| summary.count_of_power(ordinal) as f64);
+                let mut samples =
+                    self.values(|summary| summary.count_of_power(ordinal) as f64 / self.share());
                 samples.retain(|_, count| *count > 0.0);
                 Series::new(self.labels_with("__bucket", bound), samples)
             }
@@ -143,11 +226,12 @@ impl<'a> GroupAggregates<'a> {
     /// Returns a sample of a function that has one series per group.
     pub(super) fn value(&self, summary: &Summary) -> f64 {
         match &self.query.function {
-            MetricsFunction::Rate => summary.count as f64 / (self.intervals.step_nanos as f64 / 1e9),
-            MetricsFunction::Count | MetricsFunction::Histogram => summary.count as f64,
+            MetricsFunction::Rate | MetricsFunction::Count | MetricsFunction::Histogram => {
+                summary.count as f64 / self.share() / self.count_unit()
+            }
             MetricsFunction::Min => summary.min / self.unit,
             MetricsFunction::Max => summary.max / self.unit,
-            MetricsFunction::Sum => summary.sum / self.unit,
+            MetricsFunction::Sum => summary.sum / self.share() / self.unit,
             MetricsFunction::Avg => summary.sum / summary.count as f64 / self.unit,
             MetricsFunction::Quantiles(quantiles) => summary.quantile(quantiles[0]) / self.unit,
         }
@@ -202,7 +286,7 @@ impl<'a> GroupAggregates<'a> {
     }
 
     /// Computes a sample for each interval that has spans.
-    fn values(&self, value: impl Fn(&Summary) -> f64) -> BTreeMap<u64, f64> {
+    fn values<T>(&self, value: impl Fn(&Summary) -> T) -> BTreeMap<u64, T> {
         let of = |(index, summary): &(u32, Summary)| (self.intervals.end_unix_nano(*index), value(summary));
         self.by_interval.iter().map(of).collect()
     }

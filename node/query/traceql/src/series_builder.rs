@@ -12,8 +12,12 @@ use oteld_query_foundation::vectorized::{RankedSample, Ranking};
 use oteld_query_foundation::{Limits, QueryError};
 
 use super::ast::{Aggregation, MetricsFunction, SeriesStage};
-use super::metrics::{self, Exemplar, Group, Intervals, MetricsReply};
-use super::series::{GroupAggregates, SAMPLE_BYTES, Series, check_size, check_totals};
+use super::confidence::Estimator;
+use super::metrics::{self, Exemplar, Group, Intervals, MetricsReply, Summary};
+use super::series::{BOUNDS_BYTES, GroupAggregates, SAMPLE_BYTES, Series, check_size, check_totals};
+
+/// An adaptive sample needs this many traces in the series and interval of an average span. Counts are then within about 20 %.
+const CELL_TRACES_MIN: f64 = 100.0;
 
 #[derive(Debug)]
 pub(super) struct SeriesBuilder {
@@ -27,6 +31,31 @@ pub(super) struct SeriesBuilder {
     /// For `topk` of counts, the groups that are among the first `k` of some interval, with a zero in those intervals. Ties go
     /// to the earlier series, so only the zeros of the first `k` of all these groups can rank.
     first_groups: BTreeMap<Group, Series>,
+    /// Set if the replies are of a sample.
+    estimator: Option<Estimator>,
+    sample_size: SampleSize,
+}
+
+/// Sums over the cells of a sample. Dividing by `spans` gives the figure for the cell of an average span.
+#[derive(Clone, Copy, Debug, Default)]
+struct SampleSize {
+    spans: f64,
+    weighted_traces: f64,
+    weighted_spans_per_trace: f64,
+}
+
+impl SampleSize {
+    fn add(&mut self, cell: &Summary) {
+        let spans = cell.count as f64;
+        let spans_per_trace = cell.moments.spans_per_trace(cell.count);
+        self.spans += spans;
+        self.weighted_traces += spans * spans / spans_per_trace;
+        self.weighted_spans_per_trace += spans * spans_per_trace;
+    }
+
+    fn spans_per_trace(self) -> f64 {
+        (self.weighted_spans_per_trace / self.spans.max(1.0)).max(1.0)
+    }
 }
 
 /// A series of one operand of a metrics query, before zeros are added and operators are applied. Each of its samples depends
@@ -49,7 +78,7 @@ impl OperandSeries {
     /// Returns a series with the same identity and labels, but other contents.
     #[must_use]
     pub fn with_samples(&self, samples: BTreeMap<u64, f64>, exemplars: Vec<(u64, Exemplar)>) -> Self {
-        let series = Series { labels: self.series.labels.clone(), samples, exemplars };
+        let series = Series { exemplars, ..Series::new(self.series.labels.clone(), samples) };
         OperandSeries { group: self.group.clone(), series, ..*self }
     }
 
@@ -75,7 +104,12 @@ impl Aggregation {
 
 impl SeriesBuilder {
     /// The caller must apply `next_stage` to the result.
-    pub(super) fn new(query: Aggregation, next_stage: Option<&SeriesStage>, intervals: Intervals) -> Self {
+    pub(super) fn new(
+        query: Aggregation,
+        next_stage: Option<&SeriesStage>,
+        intervals: Intervals,
+        estimator: Option<Estimator>,
+    ) -> Self {
         let has_several_series = match &query.function {
             MetricsFunction::Quantiles(quantiles) => quantiles.len() != 1,
             function => *function == MetricsFunction::Histogram,
@@ -86,8 +120,22 @@ impl SeriesBuilder {
             Some(SeriesStage::Bottom(k)) => Some((End::Bottom, *k)),
             Some(SeriesStage::Having { .. }) | None => None,
         };
-        let (series, first_groups) = Default::default();
-        SeriesBuilder { query, ranking, intervals, series, sample_count: 0, first_groups }
+        let (series, first_groups, sample_size) = Default::default();
+        SeriesBuilder {
+            query,
+            ranking,
+            intervals,
+            series,
+            sample_count: 0,
+            first_groups,
+            estimator,
+            sample_size,
+        }
+    }
+
+    /// Returns the traces of the sample, relative to those that a useful estimate needs.
+    pub(super) fn adequacy(&self) -> f64 {
+        self.sample_size.weighted_traces / self.sample_size.spans.max(1.0) / CELL_TRACES_MIN
     }
 
     /// Returns whether only the series that rank are held.
@@ -116,7 +164,11 @@ impl SeriesBuilder {
         }
         metrics::merge(replies, slice, |merged| {
             let group = merged.group()?;
-            let aggregates = GroupAggregates::new(&self.query, &group, merged.by_interval, slice);
+            if self.estimator.is_some() {
+                merged.by_interval.iter().for_each(|(_, cell)| self.sample_size.add(cell));
+            }
+            let aggregates = GroupAggregates::new(&self.query, &group, merged.by_interval, slice)
+                .with_estimator(self.estimator);
             let ordinals = aggregates.ordinals();
             let mut building = budget.reservation();
             building.add(ordinals.len() * aggregates.series_bytes())?;
@@ -235,13 +287,21 @@ impl SeriesBuilder {
             self.append((group.clone(), 0), empty, budget)?;
         }
         let has_all_zeros = self.query.is_count() && !self.is_ranked();
+        let bounds_of_zero = GroupAggregates::new(&self.query, &[], &[], self.intervals)
+            .with_estimator(self.estimator)
+            .bounds_of_zero(self.sample_size.spans_per_trace());
         for ((group, _), series) in &mut self.series {
             if has_all_zeros || first_groups.contains(group) {
                 cancellation_point();
                 budget.reserve((self.intervals.count as usize - series.samples.len()) * SAMPLE_BYTES)?;
                 let times = (0..self.intervals.count).map(|index| self.intervals.end_unix_nano(index));
                 let sample = |time| (time, series.samples.get(&time).copied().unwrap_or(0.0));
-                series.samples = times.map(sample).collect();
+                series.samples = times.clone().map(sample).collect();
+                if let Some(of_zero) = bounds_of_zero {
+                    budget.reserve((self.intervals.count as usize - series.bounds.len()) * BOUNDS_BYTES)?;
+                    let bounds = |time| (time, series.bounds.get(&time).copied().unwrap_or(of_zero));
+                    series.bounds = times.map(bounds).collect();
+                }
             }
         }
         // The list is allocated before the map is freed.
@@ -265,10 +325,11 @@ fn append<K: Ord>(
             vacant.insert(series);
         }
         Entry::Occupied(earlier) => {
-            budget.reserve(SAMPLE_BYTES * series.samples.len())?;
+            budget.reserve(SAMPLE_BYTES * series.samples.len() + BOUNDS_BYTES * series.bounds.len())?;
             let earlier = earlier.into_mut();
             // Unlike insertion, this leaves the nodes full.
             earlier.samples.append(&mut series.samples);
+            earlier.bounds.append(&mut series.bounds);
             earlier.exemplars.extend(series.exemplars);
         }
     }

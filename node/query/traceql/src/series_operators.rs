@@ -8,6 +8,7 @@ use oteld_query_foundation::QueryError;
 use oteld_query_foundation::text::value_text;
 
 use super::ast::{ArithmeticOp, SeriesStage};
+use super::confidence::Bounds;
 use super::item::{Item, NIL, arithmetic};
 use super::series::{NAME_LABEL, Series};
 
@@ -19,16 +20,15 @@ pub(super) fn combine(
     mut right: Vec<Series>,
     budget: &ScanBudget,
 ) -> Result<Vec<Series>, QueryError> {
-    let apply = |a, b| arithmetic(op, Item::Float(a), Item::Float(b))?.number();
     match (ungrouped_name(&left), ungrouped_name(&right)) {
         (left_name, Some(right_name)) => {
-            left.iter_mut().for_each(|one| update(one, Some(&right[0]), apply));
+            left.iter_mut().for_each(|one| update(one, op, Some(&right[0]), Side::Left));
             if let Some(left_name) = left_name {
                 left[0].labels[0].1 = format!("({left_name} {op} {right_name})").into();
             }
         }
         (Some(_), None) => {
-            right.iter_mut().for_each(|one| update(one, Some(&left[0]), |b, a| apply(a, b)));
+            right.iter_mut().for_each(|one| update(one, op, Some(&left[0]), Side::Right));
             return Ok(right);
         }
         (None, None) => {
@@ -41,7 +41,7 @@ pub(super) fn combine(
             }
             for one in &mut left {
                 let other = by_labels.get(&matching_key(one)).copied();
-                update(one, other, apply);
+                update(one, op, other, Side::Left);
             }
         }
     }
@@ -62,13 +62,38 @@ fn matching_key(series: &Series) -> String {
     format!("{:?}", BTreeMap::from_iter(labels.map(|(name, value)| (name, value))))
 }
 
-fn update(series: &mut Series, other: Option<&Series>, apply: impl Fn(f64, f64) -> Option<f64>) {
+/// The position of an operand.
+#[derive(Clone, Copy)]
+enum Side {
+    Left,
+    Right,
+}
+
+impl Side {
+    /// Returns the left and the right operand, if `own` is on this side.
+    fn order<T>(self, own: T, other: T) -> (T, T) {
+        match self {
+            Side::Left => (own, other),
+            Side::Right => (other, own),
+        }
+    }
+}
+
+/// Replaces `series`, which is the operand on `side`, with the result. In an estimate, both operands have bounds.
+fn update(series: &mut Series, op: ArithmeticOp, other: Option<&Series>, side: Side) {
     cancellation_point();
-    series.samples.retain(|time, value| {
-        let result = other.and_then(|other| apply(*value, *other.samples.get(time)?));
-        *value = result.unwrap_or(*value);
-        result.is_some()
-    });
+    let apply = |time: &u64, own: f64| {
+        let (left, right) = side.order(own, *other?.samples.get(time)?);
+        arithmetic(op, Item::Float(left), Item::Float(right))?.number()
+    };
+    series.samples.retain(|time, value| apply(time, *value).map(|result| *value = result).is_some());
+    let apply_to_bounds = |time: &u64, own: Bounds| {
+        let (left, right) = side.order(own, *other?.bounds.get(time)?);
+        series.samples.contains_key(time).then(|| left.combine(op, right))
+    };
+    series
+        .bounds
+        .retain(|time, bounds| apply_to_bounds(time, *bounds).map(|result| *bounds = result).is_some());
     // The value of a span no longer has the unit of the series.
     for (time, exemplar) in &mut series.exemplars {
         exemplar.value = series.samples.get(time).copied().unwrap_or_default();

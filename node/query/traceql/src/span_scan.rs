@@ -38,7 +38,7 @@ pub(super) struct ScanCounts {
 pub(super) enum Needs {
     /// The spans that overlap the range.
     Spans,
-    /// Only those that [start](ScanRequest::by_start) in it.
+    /// Only those that [start](ScanRequest::by_start) in it. The filter must not need whole traces.
     StartingSpans,
     WholeTraces,
 }
@@ -55,6 +55,8 @@ pub(super) fn scan(
     let mut inspected = ScanCounts::default();
     let profile = context.budget.profile();
     if needs == Needs::WholeTraces || filter.needs_whole() {
+        // Every partition of a scan by start would read all traces.
+        assert!(needs != Needs::StartingSpans, "the filter needs whole traces");
         TraceReader::new(context, time, filter, projection).scan_selected(|facts, selected| {
             inspected.traces += 1;
             inspected.spans += facts.spans.len() as u64;

@@ -4,8 +4,13 @@ use oteld_query_foundation::math::ExponentialHistogram;
 use oteld_query_foundation::vectorized::Statistics;
 use serde::{Deserialize, Serialize};
 
+use super::confidence::TraceMoments;
+
 /// A count and a sum per bucket. 32 buckets per power of two bound the quantile error at about 2%.
 pub type Histogram = ExponentialHistogram<(u64, f64), 5>;
+
+/// The largest ratio of two values in one bucket, less 1.
+pub(super) const QUANTILE_ERROR_MAX: f64 = 0.022;
 
 /// Statistics of a set of values: count, sum, minimum, maximum and an optional histogram.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,6 +22,8 @@ pub struct Summary {
     pub buckets: Histogram,
     /// The greatest exemplar, if the request asked for exemplars.
     pub exemplar: Option<Exemplar>,
+    /// Zero unless the values are a sample.
+    pub(super) moments: TraceMoments,
 }
 
 /// A span that contributed to a sample. Exemplars are ordered by their fields, so every replica selects the same one.
@@ -31,7 +38,15 @@ pub struct Exemplar {
 impl Summary {
     pub(super) fn new(statistics: &Statistics, buckets: Histogram) -> Self {
         let Statistics { count, min, max, .. } = *statistics;
-        Summary { count, sum: statistics.sum(), min, max, buckets, exemplar: None }
+        Summary {
+            count,
+            sum: statistics.sum(),
+            min,
+            max,
+            buckets,
+            exemplar: None,
+            moments: TraceMoments::default(),
+        }
     }
 
     /// Estimates a quantile (0 to 1) from the histogram.

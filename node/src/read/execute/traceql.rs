@@ -4,20 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_cluster::state::Feature;
 use oteld_columnar::model::{SpanRow, Tenant};
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::result_cache::Evaluation;
 use oteld_query::timeline::RangeQuery;
+use oteld_query::traceql::ast::SampleHint;
 use oteld_query::traceql::{
-    DependenciesReply, DependenciesRequest, MetricsExecution, MetricsResult, MetricsRound, NamesReply,
-    NamesRequest, SearchReply, SearchRequest, TracesRequest, by_id, dependencies, names, search,
+    MetricsExecution, MetricsResult, MetricsRound, NamesReply, NamesRequest, NextSample, SearchReply,
+    SearchRequest, TracesRequest, by_id, names, search,
 };
 use tokio::time::Instant;
 
 use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
 use super::{merge, run};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::profile::without_warnings;
 
 /// Spans by trace id, sorted by start time, span id and kind.
 pub(crate) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
@@ -61,20 +64,41 @@ pub(crate) async fn names(
     Ok(found)
 }
 
-/// Counts the calls between services.
-pub(crate) async fn dependencies(
+/// Runs a metrics query for a client. Estimates it from some shards if it accepts that, and if that is much cheaper. Rules and
+/// background jobs must call [`metrics`] instead. `cacheable` is the [`MetricsExecution::range_query`].
+pub(crate) async fn metrics_or_estimate(
     state: &ReadState,
     tenant: &Tenant,
-    time_unix_nano: Range<u64>,
-) -> Result<QueryOutcome<DependenciesReply>, QueryError> {
-    let request = DependenciesRequest { time_unix_nano };
-    let found = run(state, tenant, request, LeafOptions::default()).await?;
-    merge(state, move || found.try_map(dependencies::merge)).await
+    mut options: LeafOptions,
+    execution: MetricsExecution,
+    cacheable: Option<RangeQuery>,
+) -> Result<QueryOutcome<MetricsResult>, QueryError> {
+    let is_cached = execution.sample_hint() == SampleHint::Adaptive
+        && !options.bypasses_cache
+        && cacheable.as_ref().is_some_and(|query| state.results.has_most_steps(tenant, query));
+    let divisor = state.leaf_client.shard_count_divisor(&execution.time_unix_nano());
+    let may_sample = !is_cached && state.leaf_client.supports(Feature::Estimates);
+    let mut next = execution.first_sample(divisor).filter(|_| may_sample);
+    let started = Instant::now();
+    while let Some(sample) = next {
+        let of_sample = LeafOptions { sample: Some(sample), ..options };
+        let fetched = without_warnings(fetch(state, tenant, of_sample, execution.on_sample(sample))).await?;
+        next = match fetched.running.value.next_sample() {
+            // Scaling would multiply what a missing shard lacks.
+            _ if !fetched.running.incomplete.is_empty() => None,
+            NextSample::Sufficient => return finish(state, fetched).await,
+            NextSample::Larger(larger) => Some(larger),
+            NextSample::AllShards => None,
+        };
+        // All attempts share the query's timeout.
+        options.timeout_ms =
+            Some(state.limits.timeout_ms.saturating_sub(started.elapsed().as_millis() as u64));
+    }
+    metrics_cached(state, tenant, options, execution, cacheable).await
 }
 
-/// Same as [`metrics`], but evaluates only the steps that the result cache lacks. `cacheable` is the
-/// [`MetricsExecution::range_query`].
-pub(crate) async fn metrics_cached(
+/// Same as [`metrics`], but evaluates only the steps that the result cache lacks.
+async fn metrics_cached(
     state: &ReadState,
     tenant: &Tenant,
     options: LeafOptions,
@@ -82,11 +106,11 @@ pub(crate) async fn metrics_cached(
     cacheable: Option<RangeQuery>,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
     let Some(refresh) = result_cache::refresh(state, tenant, cacheable, options).await? else {
-        return metrics(state, tenant, execution).await;
+        return finish(state, fetch(state, tenant, options, execution).await?).await;
     };
     let evaluate = |steps, options| {
         let restricted = execution.restricted_to(steps);
-        async move { Ok(fetch(state, tenant, options, restricted).await?.0) }
+        async move { Ok(fetch(state, tenant, options, restricted).await?.running) }
     };
     let EvaluatedRuns { outcome, budgets } =
         evaluate_stale(state, tenant, &refresh, options, evaluate).await?;
@@ -112,32 +136,44 @@ pub(crate) async fn metrics(
     tenant: &Tenant,
     execution: MetricsExecution,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
-    let (fetched, reply_budgets) = fetch(state, tenant, LeafOptions::default(), execution).await?;
+    finish(state, fetch(state, tenant, LeafOptions::default(), execution).await?).await
+}
+
+/// A metrics query that has all its replies.
+struct Fetched {
+    running: QueryOutcome<MetricsExecution>,
+    /// The budgets of the replies of which a comparison keeps parts.
+    reply_budgets: Vec<Arc<ScanBudget>>,
+}
+
+async fn finish(state: &ReadState, fetched: Fetched) -> Result<QueryOutcome<MetricsResult>, QueryError> {
+    let Fetched { running, reply_budgets } = fetched;
     let limits = state.limits.clone();
-    let budget = fetched.budget.clone();
+    let budget = running.budget.clone();
     let finish = move || {
-        let result = fetched.try_map(|execution| execution.finish(&limits, &budget));
+        let result = running.try_map(|execution| execution.finish(&limits, &budget));
         drop(reply_budgets);
         result
     };
     state.env.tasks.blocking(finish).await
 }
 
-/// Runs all requests of a metrics query. Also returns the budgets of the replies of which a comparison keeps parts.
+/// Runs all requests of a metrics query.
 async fn fetch(
     state: &ReadState,
     tenant: &Tenant,
     options: LeafOptions,
     execution: MetricsExecution,
-) -> Result<(QueryOutcome<MetricsExecution>, Vec<Arc<ScanBudget>>), QueryError> {
+) -> Result<Fetched, QueryError> {
     let budget = state.leaf_client.budget(tenant);
     let mut running =
         QueryOutcome { value: execution, incomplete: Vec::new(), rows_scanned: 0, bytes_scanned: 0, budget };
     let mut reply_budgets = Vec::new();
     let started = Instant::now();
+    let total_ms = options.timeout_ms.unwrap_or(state.limits.timeout_ms);
     while let Some(request) = running.value.request() {
         // The requests share the query's timeout.
-        let timeout_ms = Some(state.limits.timeout_ms.saturating_sub(started.elapsed().as_millis() as u64));
+        let timeout_ms = Some(total_ms.saturating_sub(started.elapsed().as_millis() as u64));
         let options = LeafOptions { timeout_ms, ..options };
         running = match request {
             MetricsRound::Series(request) => {
@@ -161,7 +197,7 @@ async fn fetch(
     }
     running.incomplete.sort();
     running.incomplete.dedup();
-    Ok((running, reply_budgets))
+    Ok(Fetched { running, reply_budgets })
 }
 
 /// Adds the outcome of one request to a metrics query. `add` runs on the blocking pool, with the budget of the query.

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{Member, ShardMap};
-use oteld_columnar::model::Tenant;
-use oteld_query::{LeafRequest, QueryError, QueryErrorKind};
+use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest as WireRequest, ShardEpoch};
 use oteld_types::{ReplicaId, Shard};
@@ -74,14 +73,13 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Collects the responses for all shards of `request` in [`Self::answer`].
+    /// Collects the responses for the sorted `shards` in [`Self::answer`]. It lists them again after the responses.
     pub(super) async fn run(
         &mut self,
-        tenant: &Tenant,
-        request: &LeafRequest,
+        shards: impl Fn() -> Vec<Shard>,
         may_hedge: bool,
     ) -> Result<(), QueryError> {
-        let mut known = self.fan_out.shards_of(tenant, request);
+        let mut known = shards();
         if known.is_empty() {
             let reason = "the cluster has not placed its shards yet: not enough storage nodes have joined";
             return Err(QueryError::new(QueryErrorKind::Unavailable, reason));
@@ -92,7 +90,7 @@ impl<'a> Execution<'a> {
 
             // A response may have revealed a new shard layout (PROTOCOL, LAYOUTS). Query its shards too.
             self.fan_out.view.until_complete(LAYOUT_TIMEOUT).await;
-            self.pending = self.fan_out.shards_of(tenant, request);
+            self.pending = shards();
             self.pending.retain(|shard| known.binary_search(shard).is_err());
             known.extend(&self.pending);
             known.sort_unstable();

@@ -10,6 +10,7 @@ mod transport;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,10 +18,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::{Resolution, Shard, Signal, Tenant};
+use oteld_columnar::model::{Resolution, Shard, Signal, Split, Tenant};
 use oteld_columnar::scan::{QueryMemory, ScanBudget};
 use oteld_env::{Env, Priority, Stage, Stages, Tasks};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
+use oteld_query::traceql::ShardSample;
 use oteld_query::{LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_rpc::node::LeafRequest as WireRequest;
 
@@ -113,7 +115,12 @@ impl FanOut {
 
     /// Returns the sorted shards that a request must read. A lookup by trace id needs only those that may hold the
     /// traces.
-    fn shards_of(&self, tenant: &Tenant, request: &LeafRequest) -> Vec<Shard> {
+    fn shards_of(&self, tenant: &Tenant, request: &LeafRequest, sample: Option<ShardSample>) -> Vec<Shard> {
+        if let Some((sample, splits)) = sample.zip(self.view.splits()) {
+            // Consecutive shards share the requests for a tiered segment.
+            let shards = |split: Split| split.first.0..split.first.0 + sample.shards_among(split.shards);
+            return BTreeSet::from_iter(splits.all().flat_map(shards).map(Shard)).into_iter().collect();
+        }
         if let LeafRequest::Traces(request) = request
             && let Some(splits) = self.view.splits()
         {
@@ -176,6 +183,10 @@ impl LeafClient for FanOut {
             .unwrap_or(0)
     }
 
+    fn shard_count_divisor(&self, time_unix_nano: &Range<u64>) -> u32 {
+        self.view.splits().map_or(1, |splits| splits.common_divisor(time_unix_nano))
+    }
+
     fn metrics_retention_seconds(&self, Tenant(tenant): &Tenant) -> u64 {
         let state = self.view.state();
         let own =
@@ -221,10 +232,10 @@ impl LeafClient for FanOut {
         let Parallelism { spread, partitions_max } = self.small_queries.parallelism(&request, shape);
         let wire = WireRequest { partitions_max, ..wire };
         // A query of lower priority is meant to wait on the storage nodes.
-        let may_hedge = Priority::current() == Priority::Normal;
+        let may_hedge = matches!(Priority::current(), Priority::Normal | Priority::Query);
         let answer = LeafResponses { budget: self.budget(tenant), ..LeafResponses::default() };
         let mut execution = Execution::new(self, wire, spread, time, answer);
-        let outcome = execution.run(tenant, &request, may_hedge).await;
+        let outcome = execution.run(|| self.shards_of(tenant, &request, options.sample), may_hedge).await;
         self.small_queries.record(shape, spread, outcome.is_ok().then_some(execution.cost));
         outcome?;
 

@@ -110,6 +110,7 @@ impl Params {
             bypasses_cache,
             skips_usage: self.get("usage") == Some("false"),
             tombstone_revision_min: 0,
+            sample: None,
             eventual,
             only_raw,
             timeout_ms: Some(requested.min(limits.timeout_ms)),

@@ -8,7 +8,7 @@ use oteld_columnar::model::AnyValue;
 use oteld_query::duration::parse_duration;
 use oteld_query::traceql::metrics::{Exemplar, Intervals};
 use oteld_query::traceql::series::Series;
-use oteld_query::traceql::{self, MetricsExecution, MetricsResult};
+use oteld_query::traceql::{self, Bounds, MetricsExecution, MetricsResult, ShardSample};
 use oteld_query::{Limits, QueryError};
 use serde::{Serialize, Serializer};
 
@@ -84,22 +84,44 @@ fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
     if nanos >= 1.0 { Ok(nanos as u64) } else { Err(QueryError::bad("must be positive")) }
 }
 
-/// Builds the response to a TraceQL metrics query.
-pub(super) fn response(found: QueryOutcome<MetricsResult>, is_range: bool) -> Response {
-    let body = |Series { labels, samples, exemplars }| {
+/// Returns the text that marks an estimate.
+pub(super) fn estimate_message(sample: ShardSample) -> String {
+    format!(
+        "estimate from {} of {} shards, which can lack rare series; the parameter bounds=true adds 95 % confidence intervals, \
+         and the hint with(sample=false) gives the exact result",
+        sample.sampled, sample.of
+    )
+}
+
+/// Builds the response to a TraceQL metrics query. Bounds are optional, because Grafana rejects unknown fields.
+pub(super) fn response(found: QueryOutcome<MetricsResult>, is_range: bool, with_bounds: bool) -> Response {
+    let body = |Series { labels, samples, exemplars, bounds }| {
+        let interval =
+            |time: u64| bounds.get(&time).filter(|_| with_bounds).map(Interval::from).unwrap_or_default();
         if is_range {
+            let sample = |(time, value)| Sample { interval: interval(time), ..Sample::from((time, value)) };
             SeriesBody::Range {
                 labels: Labels(labels),
-                samples: samples.into_iter().map(Sample::from).collect(),
+                samples: samples.into_iter().map(sample).collect(),
                 exemplars: exemplars.iter().map(|(_, exemplar)| exemplar.into()).collect(),
             }
         } else {
-            SeriesBody::Instant { labels: Labels(labels), value: samples.into_values().next() }
+            let (time, value) = samples.into_iter().next().unzip();
+            SeriesBody::Instant {
+                labels: Labels(labels),
+                value,
+                interval: time.map(interval).unwrap_or_default(),
+            }
         }
     };
-    let MetricsResult { series, inspected_traces, .. } = found.value;
+    let MetricsResult { series, inspected_traces, sample, .. } = found.value;
     let metrics = search_metrics(inspected_traces, found.bytes_scanned, &found.incomplete);
-    Response { series: series.into_iter().map(body).collect(), metrics }
+    Response {
+        series: series.into_iter().map(body).collect(),
+        metrics: sample.into_iter().fold(metrics, SearchMetrics::of_sample),
+        status: sample.map(|_| "PARTIAL"),
+        message: sample.map(estimate_message),
+    }
 }
 
 /// JSON form of Tempo's `QueryRangeResponse` or `QueryInstantResponse` message.
@@ -107,6 +129,27 @@ pub(super) fn response(found: QueryOutcome<MetricsResult>, is_range: bool) -> Re
 pub(super) struct Response {
     series: Vec<SeriesBody>,
     metrics: SearchMetrics,
+    /// Only an estimate has a status and a message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+}
+
+/// The finite ends of a confidence interval.
+#[derive(Default, Serialize)]
+struct Interval {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lower: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upper: Option<f64>,
+}
+
+impl From<&Bounds> for Interval {
+    fn from(bounds: &Bounds) -> Self {
+        let finite = |end: f64| end.is_finite().then_some(end);
+        Interval { lower: finite(bounds.lower), upper: finite(bounds.upper) }
+    }
 }
 
 /// JSON form of Tempo's `TimeSeries` or `InstantSeries` message.
@@ -122,6 +165,8 @@ enum SeriesBody {
     Instant {
         labels: Labels,
         value: Option<f64>,
+        #[serde(flatten)]
+        interval: Interval,
     },
 }
 
@@ -154,11 +199,13 @@ struct Sample {
     #[serde(serialize_with = "as_string")]
     timestamp_ms: u64,
     value: f64,
+    #[serde(flatten)]
+    interval: Interval,
 }
 
 impl From<(u64, f64)> for Sample {
     fn from((unix_nano, value): (u64, f64)) -> Self {
-        Sample { timestamp_ms: unix_nano / 1_000_000, value }
+        Sample { timestamp_ms: unix_nano / 1_000_000, value, interval: Interval::default() }
     }
 }
 

@@ -251,15 +251,19 @@ async fn metrics(
         let execution = metrics::parse_params(params, limits, is_range, now)?;
         Ok((execution.range_query(), execution))
     };
+    let with_bounds = params.read("bounds", str::parse::<bool>)?.unwrap_or(false);
     let (cacheable, execution) = read(&state, &params, plan).await?;
     let options =
         LeafOptions { bypasses_cache: is_bypassed(params.get("nocache")), ..LeafOptions::default() };
     let found =
-        execute::traceql::metrics_cached(&state, &context.tenant()?, options, execution, cacheable).await?;
+        execute::traceql::metrics_or_estimate(&state, &context.tenant()?, options, execution, cacheable)
+            .await?;
     let is_empty = found.value.series.is_empty() || !found.value.has_spans;
     let incomplete = found.incomplete.clone();
+    let estimate = found.value.sample.map(metrics::estimate_message);
     let budget = found.budget.clone();
     // Serializing millions of samples takes seconds, so use the blocking pool.
-    let respond = move || json_response(&metrics::response(found, is_range), budget);
-    Ok(list_response(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)?)
+    let respond = move || json_response(&metrics::response(found, is_range, with_bounds), budget);
+    let response = list_response(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)?;
+    Ok(mark_partial(response, &Vec::from_iter(incomplete.into_iter().chain(estimate))))
 }

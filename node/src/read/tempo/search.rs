@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use oteld_columnar::model::AnyValue;
+use oteld_query::traceql::ShardSample;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, Op, STATUS_NAMES, Spanset, Value};
 use oteld_query::traceql::search::SPANS_PER_TRACE_MAX;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, SpanSummary, TraceSummary};
@@ -103,6 +104,13 @@ pub(super) struct SearchMetrics {
     #[serde(skip_serializing_if = "is_zero")]
     completed_jobs: u32,
     total_jobs: u32,
+}
+
+impl SearchMetrics {
+    /// Reports the shards outside `sample` as uncompleted jobs.
+    pub(super) fn of_sample(self, sample: ShardSample) -> Self {
+        SearchMetrics { completed_jobs: self.completed_jobs * sample.sampled, total_jobs: sample.of, ..self }
+    }
 }
 
 /// Parses the parameters of a Tempo trace search.

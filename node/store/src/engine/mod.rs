@@ -177,7 +177,7 @@ impl Engine {
             position: state.position,
             cursors: state.cursors.clone(),
             changes: self.changes.clone(),
-            log_partition: None,
+            partition: None,
             rows_read: state.memtable.rows_read().clone(),
         }
     }

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use oteld_columnar::model::{AnyValue, Series, Shard, Signal, SpanRow, Stream, Tenant};
 use oteld_columnar::scan::{
-    BatchVisitor, Flow, Listing, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanCheckpoint,
-    ScanError, ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing, SeriesSamples,
-    SourceVisitor, StorageUsage, Watermark,
+    BatchVisitor, Flow, Listing, Order, PointProjection, Predicate, Projection, Scan, ScanBudget,
+    ScanCheckpoint, ScanError, ScanMetadata, ScanRequest, ScanScope, SelectSeries, SeriesListing,
+    SeriesSamples, SourceVisitor, StorageUsage, Watermark,
 };
 use oteld_types::tombstone::Tombstones;
 
-use super::records::batches;
 use super::records::incremental::scan_since;
 use super::records::listing::span_dictionary;
 use super::records::split_traces::read_traces;
+use super::records::{batches, by_start};
 use super::series;
 use super::snapshot::{Pin, in_segment};
 use super::usage::PinUsage;
@@ -69,12 +69,11 @@ impl Scan for Pin {
         budget: &ScanBudget,
         visit: BatchVisitor<'_>,
     ) -> Result<(), ScanError> {
-        let mut sources = if request.by_start {
-            self.sources_by_event_time(request.signal, request.scope, budget)
-        } else {
-            self.sources(request.signal, request.scope, budget)
-        };
-        if let (Signal::Logs, Some(share)) = (request.signal, &self.log_partition) {
+        if request.by_start && request.signal == Signal::Traces && request.order == Order::Any {
+            return by_start::scan(self, request, budget, visit);
+        }
+        let mut sources = self.sources(request.signal, request.scope, budget);
+        if let (Signal::Logs, Some(share)) = (request.signal, &self.partition) {
             sources.partition(share.clone());
         }
         batches::scan(&sources, request, visit)

@@ -13,7 +13,7 @@ use oteld_env::DiskFile;
 use super::directory::Section;
 use super::file::read_section;
 use super::open::OpenSegment;
-use super::{PageColumn, PageInfo, Segment, SegmentError};
+use super::{PageColumn, PageInfo, PageLayout, Segment, SegmentError};
 
 /// The columns of one segment page. Each is read and its checksum verified on first access.
 #[derive(Debug)]
@@ -94,9 +94,14 @@ fn query_result<T>(segment: &OpenSegment, read: Result<T, SegmentError>) -> Resu
 }
 
 impl PageInfo {
-    /// Returns the byte range of the page in its file.
+    /// Returns the smallest byte range of its file that includes the page. If the page is chunked, others share it.
     pub(crate) fn range(&self) -> Range<u64> {
-        self.offset..self.offset + self.bytes
+        match self.layout {
+            PageLayout::Whole { offset, .. } => offset..offset + self.bytes,
+            PageLayout::Chunked { offset, .. } => {
+                offset..self.column_ranges().map(|(range, _)| range.end).fold(offset, u64::max)
+            }
+        }
     }
 
     /// Locates a column; `None` if the page lacks it.
@@ -107,10 +112,15 @@ impl PageInfo {
 
     /// Yields the columns with their byte ranges in the file.
     pub(super) fn column_ranges(&self) -> impl Iterator<Item = (Range<u64>, PageColumn)> {
-        let mut end = self.range().end - self.columns.stored_bytes();
-        self.columns.iter().map(move |column| {
-            end += column.bytes;
-            (end - column.bytes..end, column)
+        let (offset, distances) = match &self.layout {
+            PageLayout::Whole { offset, .. } => (offset + self.bytes - self.columns.stored_bytes(), &[][..]),
+            PageLayout::Chunked { offset, distances } => (*offset, &distances[..]),
+        };
+        let mut end = offset;
+        self.columns.iter().enumerate().map(move |(index, column)| {
+            let start = distances.get(index).map_or(end, |distance| offset + u64::from(*distance));
+            end = start + column.bytes;
+            (start..end, column)
         })
     }
 }
@@ -189,9 +199,9 @@ impl ColumnSource for FileColumns<'_> {
 /// The id and the stored bytes of each column of a page.
 pub(super) type StoredColumns<'a> = Vec<(u32, Cow<'a, [u8]>)>;
 
-/// Splits the stored bytes of a page into its columns.
-pub(super) fn stored_columns<'a>(page: &PageInfo, stored: &'a [u8]) -> StoredColumns<'a> {
-    let slice =
-        |range: Range<u64>| &stored[(range.start - page.offset) as usize..(range.end - page.offset) as usize];
-    page.column_ranges().map(|(range, column)| (column.id, slice(range).into())).collect()
+/// Splits a page that is encoded as one table into its columns.
+pub(super) fn stored_columns<'a>(page: &PageInfo, table: &'a [u8]) -> StoredColumns<'a> {
+    let mut rest = &table[table.len() - page.columns.stored_bytes() as usize..];
+    let mut take = |len: u64| rest.split_off(..len as usize).expect("the table ends with its columns");
+    page.columns.iter().map(|column| (column.id, take(column.bytes).into())).collect()
 }

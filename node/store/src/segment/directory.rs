@@ -11,8 +11,9 @@ use oteld_columnar::index::{PageSummary, TraceFilter, decode_summaries, encode_s
 use oteld_columnar::model::{Shard, Signal, Tenant, Window};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::column_chunks::locate_columns;
 use super::skip_index::IndexSections;
-use super::{ColumnList, Group, PAGE_ROWS_MAX, PageColumn, PageInfo};
+use super::{ColumnList, Group, PAGE_ROWS_MAX, PageColumn, PageInfo, PageLayout};
 
 pub(super) const HEADER_LEN: u64 = 8;
 pub(crate) const FOOTER_LEN: u64 = 40;
@@ -59,6 +60,8 @@ mod page {
     pub(super) const COLUMN_UNCOMPRESSED: Column = Column::first(15);
     /// Expanded length of each page column; 0 if the column is not linked. Omitted if none is.
     pub(super) const COLUMN_EXPANDED: Column = Column::first(35);
+    /// The chunk number of each page column. Omitted if the pages are stored whole.
+    pub(super) const COLUMN_CHUNK: Column = Column::added(36);
 }
 
 /// Length and checksum of a contiguous section of a segment file.
@@ -90,6 +93,10 @@ pub(super) struct Directory {
     pub(super) trace_filter: TraceFilter,
     pub(super) groups: Vec<Group>,
     pub(super) pages: Vec<PageInfo>,
+    /// The total stored size of the pages.
+    pub(super) page_bytes: u64,
+    /// The chunk number of each column of all pages; empty if they are stored whole.
+    pub(super) column_chunks: Vec<u32>,
     /// Row count of each series or stream.
     pub(super) entry_rows: Vec<u32>,
 }
@@ -97,7 +104,7 @@ pub(super) struct Directory {
 impl Directory {
     /// Returns the file offset just past the last page.
     pub(super) fn pages_end(&self) -> u64 {
-        self.pages.last().map_or(HEADER_LEN, |page| page.offset + page.bytes)
+        HEADER_LEN + self.page_bytes
     }
 
     /// Returns the file offset of the definitions, which follow the skip indexes.
@@ -129,7 +136,13 @@ impl Directory {
             encode_groups(table, &self.groups, &self.entry_rows);
         });
         put_varint(&mut out, self.pages.len() as u64);
-        table::write(&mut out, Effort::Smallest, |table| encode_pages(table, self.signal, &self.pages));
+        table::write(&mut out, Effort::Smallest, |table| {
+            encode_pages(table, self.signal, &self.pages);
+            if !self.column_chunks.is_empty() {
+                let chunks = self.column_chunks.iter().map(|chunk| i64::from(*chunk));
+                table.column(page::COLUMN_CHUNK, |out, effort| integers::encode(out, effort, chunks));
+            }
+        });
         self.indexes.encode(&mut out, self.signal);
         if self.signal == Signal::Traces {
             put_varint(&mut out, self.trace_filter.blocks.into());
@@ -147,7 +160,14 @@ impl Directory {
         let compressed = reader.varint()?.checked_sub(1);
         let id_count = reader.varint()?;
         let (mut groups, entry_rows) = decode_groups(&mut reader)?;
-        let mut pages = decode_pages(&mut reader, signal)?;
+        let page_count = reader.count()?;
+        let mut table = Table::open(&mut reader)?;
+        let mut pages = decode_pages(&mut table, page_count, signal)?;
+        let all_columns = Selection::all(pages.iter().map(|page| page.columns.iter().len()).sum());
+        let column_chunks = table.find(page::COLUMN_CHUNK, &all_columns, integers::decode_as)?;
+        if let Some(chunks) = &column_chunks {
+            locate_columns(&mut pages, chunks)?;
+        }
         let indexes = IndexSections::decode(&mut reader, signal, &pages)?;
         let trace_filter =
             if signal == Signal::Traces { decode_trace_filter(&mut reader)? } else { TraceFilter::default() };
@@ -180,7 +200,9 @@ impl Directory {
             id_count,
             trace_filter,
             groups,
+            page_bytes: pages.iter().map(|page| page.bytes).sum(),
             pages,
+            column_chunks: column_chunks.unwrap_or_default(),
             entry_rows,
         })
     }
@@ -248,7 +270,10 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
     };
     numbers(page::ROWS, |page| page.rows);
     numbers(page::BYTES, |page| page.bytes);
-    numbers(page::CHECKSUM, |page| page.checksum);
+    numbers(page::CHECKSUM, |page| match page.layout {
+        PageLayout::Whole { checksum, .. } => checksum,
+        PageLayout::Chunked { .. } => 0,
+    });
     let mut ids = |column, id: fn(&PageInfo) -> u128| {
         let ids: Vec<[u8; 16]> = pages.iter().map(|page| id(page).to_be_bytes()).collect();
         let slices: Vec<&[u8]> = ids.iter().map(|id| &id[..]).collect();
@@ -284,10 +309,9 @@ fn encode_pages(table: &mut TableWriter<'_>, signal: Signal, pages: &[PageInfo])
     }
 }
 
-fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>, FormatError> {
-    let count = reader.count()?;
+/// Decodes `count` pages, as if they were stored whole.
+fn decode_pages(table: &mut Table<'_>, count: usize, signal: Signal) -> Result<Vec<PageInfo>, FormatError> {
     let all = Selection::all(count);
-    let mut table = Table::open(reader)?;
     let mut rows = table.read_required(page::ROWS, &all, integers::decode_u64)?.into_iter();
     let mut lengths = table.read_required(page::BYTES, &all, integers::decode_u64)?.into_iter();
     let mut checksums = table.read_required(page::CHECKSUM, &all, integers::decode_u64)?.into_iter();
@@ -296,10 +320,10 @@ fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>
     let mut first_times = table.read_required(page::FIRST_TIME, &all, integers::decode_u64)?.into_iter();
     let mut last_times = table.read_required(page::LAST_TIME, &all, integers::decode_u64)?.into_iter();
     let mut last_ends = table.read(page::LAST_END, &all, integers::decode_u64)?.into_iter();
-    let mut columns = decode_columns(&mut table, count)?.into_iter();
+    let mut columns = decode_columns(table, count)?.into_iter();
     let mut summaries = match signal {
         Signal::Metrics => vec![PageSummary::default(); count].into_iter(),
-        Signal::Logs | Signal::Traces => decode_summaries(&mut table, count)?.into_iter(),
+        Signal::Logs | Signal::Traces => decode_summaries(table, count)?.into_iter(),
     };
     let mut end = HEADER_LEN;
     collect(table.invalid(), count, || {
@@ -327,8 +351,7 @@ fn decode_pages(reader: &mut Reader<'_>, signal: Signal) -> Result<Vec<PageInfo>
             ids,
             time_unix_nano,
             last_end_unix_nano,
-            offset,
-            checksum: checksums.next()?,
+            layout: PageLayout::Whole { offset, checksum: checksums.next()? },
             columns,
             summary: summaries.next()?,
         })
@@ -404,6 +427,7 @@ mod tests {
             bytes: Vec<u8>,
             is_compressed: bool,
             is_traces: bool,
+            is_chunked: bool,
             flips in proptest::collection::vec(any::<(usize, u8)>(), 0..4),
         ) {
             let _ = Directory::decode(&bytes);
@@ -417,12 +441,15 @@ mod tests {
                 group: 0,
                 first_row: 0,
                 rows: 3,
-                bytes: 100,
+                bytes: if is_chunked { 90 } else { 100 },
                 ids: 1..=2,
                 time_unix_nano: 3..=4,
                 last_end_unix_nano: if is_traces { 9 } else { 4 },
-                offset: HEADER_LEN,
-                checksum: 9,
+                layout: if is_chunked {
+                    PageLayout::Chunked { offset: HEADER_LEN, distances: [0].into() }
+                } else {
+                    PageLayout::Whole { offset: HEADER_LEN, checksum: 9 }
+                },
                 columns: ColumnList::new(&[column]),
                 summary: PageSummary { keys: Some(vec![key("a"), key("b")]), ..PageSummary::default() },
             };
@@ -437,7 +464,9 @@ mod tests {
                 id_count: 0,
                 trace_filter: TraceFilter { blocks: is_traces.into(), width: is_traces.into() },
                 groups: vec![group],
+                page_bytes: page.bytes,
                 pages: vec![page],
+                column_chunks: vec![0; usize::from(is_chunked)],
                 entry_rows: vec![1, 2],
             };
             let mut bytes = directory.encode();

@@ -115,6 +115,7 @@ impl SegmentFile {
         let info = writer::info(&directory, footer_start + FOOTER_LEN, footer.file_checksum);
         let row_ends = RowEnds::new(&directory.groups, &directory.entry_rows);
         directory.entry_rows = Vec::new();
+        directory.column_chunks = Vec::new();
         let last_end_unix_nano = directory.pages.iter().map(|page| page.last_end_unix_nano).max();
         Ok(SegmentFile {
             location: place.clone(),
@@ -160,10 +161,11 @@ impl SegmentFile {
     /// Returns the byte ranges of the columns of a page that have one of `roles`.
     pub(crate) fn column_ranges(&self, page: usize, roles: &BTreeSet<ColumnRole>) -> Vec<Range<u64>> {
         let page = &self.pages()[page];
-        if roles.contains(&ColumnRole::All) {
+        let is_all = roles.contains(&ColumnRole::All);
+        if is_all && !page.is_chunked() {
             return vec![page.range()];
         }
-        let has_role = |id| roles.contains(&ColumnRole::of(self.info.signal, &page.summary, id));
+        let has_role = |id| is_all || roles.contains(&ColumnRole::of(self.info.signal, &page.summary, id));
         page.column_ranges().filter(|(_, column)| has_role(column.id)).map(|(range, _)| range).collect()
     }
 
@@ -364,8 +366,12 @@ impl SegmentFile {
 
     /// Estimates the memory usage of the loaded directory in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let page =
-            |page: &PageInfo| size_of::<PageInfo>() + page.columns.heap_bytes() + page.summary.heap_bytes();
+        let page = |page: &PageInfo| {
+            size_of::<PageInfo>()
+                + page.layout.heap_bytes()
+                + page.columns.heap_bytes()
+                + page.summary.heap_bytes()
+        };
         let group = |group: &Group| size_of::<Group>() + group.tenant.0.len();
         size_of::<SegmentFile>()
             + self.pages().iter().map(page).sum::<usize>()

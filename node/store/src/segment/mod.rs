@@ -6,6 +6,7 @@
 //! before use.
 
 pub(crate) mod cache;
+mod column_chunks;
 mod column_list;
 mod columns;
 mod definitions;
@@ -50,6 +51,7 @@ use oteld_types::tombstone::TombstoneVersion;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use column_chunks::PageLayout;
 use column_list::{ColumnList, PageColumn};
 pub(crate) use columns::StoredColumn;
 pub(crate) use directory::FOOTER_LEN;
@@ -295,8 +297,7 @@ pub struct PageInfo {
     pub time_unix_nano: RangeInclusive<u64>,
     /// For traces, the latest span end time. For metrics and logs, the latest event time.
     pub last_end_unix_nano: u64,
-    offset: u64,
-    checksum: u64,
+    layout: PageLayout,
     /// Metadata for reading the page's columns individually.
     columns: ColumnList,
     pub(crate) summary: PageSummary,
@@ -305,9 +306,18 @@ pub struct PageInfo {
 impl PageInfo {
     /// Returns the first version of segments that can have this page.
     pub fn version(&self) -> SegmentVersion {
-        let of_storage = if self.has_linked_columns() { SegmentVersion::V2 } else { SegmentVersion::V1 };
+        let of_storage = if self.has_linked_columns() || self.is_chunked() {
+            SegmentVersion::V2
+        } else {
+            SegmentVersion::V1
+        };
         let of_columns = self.columns.iter().map(|column| version_of_column(column.id));
         of_columns.fold(self.summary.version().max(of_storage), Ord::max)
+    }
+
+    /// Returns whether the page's columns are stored apart, each with the same column of other pages.
+    pub(crate) fn is_chunked(&self) -> bool {
+        matches!(self.layout, PageLayout::Chunked { .. })
     }
 
     fn has_linked_columns(&self) -> bool {

@@ -19,7 +19,7 @@ use super::directory::Section;
 use super::file::{SegmentFile, read_section};
 use super::linked_columns::{HISTORY_BYTES_MAX, LinkedColumns, LiteralCache};
 use super::series_index::SeriesReader;
-use super::{PageColumn, PageInfo, RowKey, SegmentError, columns};
+use super::{PageColumn, PageInfo, PageLayout, RowKey, SegmentError, columns};
 
 /// Returns the indices of the `pages` of a group that hold the `rows` of a series.
 #[inline]
@@ -270,7 +270,7 @@ impl Segment {
         self.linked_columns.expand(file, address, &decompressed, info.expanded_bytes).map(Cow::Owned)
     }
 
-    /// Reads and verifies the bytes of a page, without decompressing them.
+    /// Reads and verifies a page, and returns it as one table. Does not decompress its columns.
     pub(super) fn read_stored_page(
         &self,
         file: &dyn DiskFile,
@@ -279,8 +279,18 @@ impl Segment {
         // Only readers of a whole segment need all columns.
         self.prefetch_around(index);
         let page = &self.pages()[index];
-        let section = Section { len: page.bytes, checksum: page.checksum };
-        read_section(file, self.path(), page.offset, section, "page")
+        if let PageLayout::Whole { offset, checksum } = page.layout {
+            return read_section(file, self.path(), offset, Section { len: page.bytes, checksum }, "page");
+        }
+        let mut columns = Vec::new();
+        for (range, column) in page.column_ranges() {
+            let section = Section { len: column.bytes, checksum: column.checksum };
+            columns
+                .push((column.id, read_section(file, self.path(), range.start, section, "column")?.into()));
+        }
+        let mut bytes = Vec::new();
+        table::write_encoded(&mut bytes, &columns);
+        Ok(bytes)
     }
 
     /// Builds an [`OpenPage`] from `columns` and the directory entry of page `index`.

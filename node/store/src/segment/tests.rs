@@ -375,7 +375,7 @@ fn lazy_columns_match_page_and_report_corruption() {
         let page = &fixture.open().unwrap().pages()[0].clone();
         let in_columns: u64 = page.columns.iter().map(|column| column.bytes).sum();
         let good = fixture.bytes();
-        for at in page.offset + page.bytes - in_columns..page.offset + page.bytes {
+        for at in page.range().end - in_columns..page.range().end {
             let mut corrupt = good.clone();
             corrupt[at as usize] ^= 1 << (at % 8);
             fixture.replace(&corrupt);

@@ -2,6 +2,7 @@
 
 mod column_writer;
 pub(super) mod copy;
+mod page_group;
 mod trace_block;
 
 use std::mem;
@@ -20,14 +21,16 @@ use oteld_columnar::series::{Dictionary, Remapping, SeriesView};
 use oteld_env::{Disk, bound};
 
 use self::column_writer::{ColumnWriter, StoredPage};
+use self::page_group::PageGroups;
 use self::trace_block::TraceBlock;
-use super::directory::{Directory, Footer, Section, header};
+use super::column_chunks::locate_columns;
+use super::directory::{Directory, Footer, HEADER_LEN, Section, header};
 use super::output::Output;
 use super::series_writer::SeriesWriter;
 use super::skip_index::IndexSections;
 use super::{
-    AppliedId, ColumnList, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageInfo, RowKey, SegmentError, SegmentInfo,
-    SeriesChunk, definitions, ids, linked_bytes,
+    AppliedId, ColumnList, Group, PAGE_BYTES_MAX, PAGE_ROWS_MAX, PageInfo, PageLayout, RowKey, SegmentError,
+    SegmentInfo, SeriesChunk, definitions, ids, linked_bytes,
 };
 
 /// A segment with fewer bytes of pages than this gets no filters and no text index: it is cheap to scan, and their checksums would be
@@ -68,6 +71,8 @@ pub struct SegmentWriter {
     /// The spans of a compressed segment that have no page yet.
     block: TraceBlock,
     page: OpenPage,
+    /// Unused unless the segment [has column chunks](Self::is_chunked).
+    page_groups: PageGroups,
     last: Option<RowKey>,
     index: IndexBuilder,
     classifier: Option<RecordClassifier>,
@@ -135,6 +140,7 @@ impl SegmentWriter {
             group_streams: StreamSet::default(),
             block: TraceBlock::default(),
             page: OpenPage::new(),
+            page_groups: PageGroups::default(),
             last: None,
             index: IndexBuilder::default(),
             classifier: None,
@@ -155,7 +161,8 @@ impl SegmentWriter {
         SegmentWriter { version, ..self }
     }
 
-    /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments.
+    /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments. Call it
+    /// before adding rows.
     pub(crate) fn enable_compression(&mut self) {
         self.columns.compressor = Some(match self.signal {
             Signal::Metrics => ColumnCompressor::default(),
@@ -165,6 +172,13 @@ impl SegmentWriter {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.groups.is_empty()
+    }
+
+    /// Aggregations read a few columns of most pages of spans, and only compressed segments are tiered.
+    fn is_chunked(&self) -> bool {
+        self.signal == Signal::Traces
+            && self.columns.compressor.is_some()
+            && self.version >= SegmentVersion::V2
     }
 
     fn effort(&self) -> Effort {
@@ -367,7 +381,7 @@ impl SegmentWriter {
         let first_row = group.rows;
         let rows = page.references.len() as u64;
         group.rows += rows;
-        let (StoredPage { bytes, columns }, summary) = match self.signal {
+        let (stored, summary) = match self.signal {
             Signal::Metrics => {
                 let mut bytes = Vec::new();
                 page::encode_points(&mut bytes, self.effort(), page.points.iter(), &page.references);
@@ -377,21 +391,37 @@ impl SegmentWriter {
             }
             Signal::Logs | Signal::Traces => self.encode_records(&page),
         };
-        let section = Section::of(&bytes);
+        let (layout, bytes) = self.write_page(&stored, &summary)?;
         self.pages.push(PageInfo {
             group: self.groups.len() - 1,
             first_row,
             rows,
-            bytes: section.len,
+            bytes,
             ids: page.ids.0..=page.ids.1,
             time_unix_nano: page.times.0..=page.times.1,
             last_end_unix_nano: page.last_end,
-            offset: self.output.position(),
-            checksum: section.checksum,
-            columns: ColumnList::new(&columns),
+            layout,
+            columns: ColumnList::new(&stored.columns),
             summary,
         });
-        self.output.write(&bytes)
+        Ok(())
+    }
+
+    /// Writes or buffers a page. Returns its layout and its size in the file. [`Self::finish`] sets the layouts of chunked pages.
+    fn write_page(
+        &mut self,
+        page: &StoredPage,
+        summary: &PageSummary,
+    ) -> Result<(PageLayout, u64), SegmentError> {
+        if self.is_chunked() {
+            self.page_groups.push(&mut self.output, page, summary)?;
+            let layout = PageLayout::Chunked { offset: 0, distances: Box::default() };
+            return Ok((layout, page.columns.iter().map(|column| column.bytes).sum()));
+        }
+        let Section { len, checksum } = Section::of(&page.bytes);
+        let layout = PageLayout::Whole { offset: self.output.position(), checksum };
+        self.output.write(&page.bytes)?;
+        Ok((layout, len))
     }
 
     /// Returns the stored form of a page of log records or spans, and its summary.
@@ -415,6 +445,10 @@ impl SegmentWriter {
         if let Some((classifier, logs)) = self.classifier.zip(logs.as_ref()) {
             page::append_record_classes(classifier, logs, &mut bytes, &mut columns);
         }
+        let spans = (self.signal == Signal::Traces).then(|| records.of_spans(&streams));
+        if let Some(spans) = spans.as_ref().filter(|_| self.is_chunked()) {
+            page::append_start_seconds(spans.starts_unix_nano, &mut bytes, &mut columns);
+        }
         let tenant = &self.groups.last().expect("the page has a group").tenant;
         let store = |(id, range): (u32, Range<usize>)| {
             let column = &bytes[range];
@@ -430,12 +464,11 @@ impl SegmentWriter {
         };
         let stored: StoredPage = columns.into_iter().map(store).collect();
         let size = stored.size();
-        let summary = match logs {
-            Some(logs) => self.index.add_logs(&logs, size, self.version),
-            None => {
-                let group = self.groups.len() as u32 - 1;
-                self.index.add_spans(group, &records.of_spans(&streams), size.scanned_bytes, self.version)
-            }
+        let group = self.groups.len() as u32 - 1;
+        let summary = match (logs, spans) {
+            (Some(logs), _) => self.index.add_logs(&logs, size, self.version),
+            (_, Some(spans)) => self.index.add_spans(group, &spans, size.scanned_bytes, self.version),
+            (None, None) => unreachable!("the page has log records or spans"),
         };
         (stored, summary)
     }
@@ -474,6 +507,12 @@ impl SegmentWriter {
     /// If the shards of an entry in `ids` are not sorted.
     pub fn finish(mut self, ids: &[AppliedId]) -> Result<SegmentInfo, SegmentError> {
         self.finish_group()?;
+        self.page_groups.flush(&mut self.output)?;
+        let column_chunks = mem::take(&mut self.page_groups.chunk_numbers);
+        if self.is_chunked() {
+            self.output.check(locate_columns(&mut self.pages, &column_chunks).is_ok(), "size of a page")?;
+        }
+        let page_bytes = self.output.position() - HEADER_LEN;
         let (indexes, mut definitions) = match self.series_index.take() {
             Some(series) => {
                 let effort =
@@ -508,6 +547,8 @@ impl SegmentWriter {
             trace_filter,
             groups: self.groups,
             pages: self.pages,
+            page_bytes,
+            column_chunks,
             entry_rows: self.entry_rows,
         };
         let encoded = directory.encode();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use oteld_columnar::model::{
     RequestId, Resource, Rows, Shard, Signal, Span, SpanRow, Stream, Tenant, Window, identity,
 };
-use oteld_columnar::scan::{Counter, Order, Predicate, Projection, ScanBudget};
+use oteld_columnar::scan::{Counter, Flow, Order, Predicate, Projection, Scan, ScanBudget, ScanRequest};
 use oteld_env::Random;
 use oteld_store::Store;
 
@@ -104,6 +104,44 @@ async fn errors_and_services_prune_pages_locally_and_in_the_bucket() {
         assert_eq!(cost(&Predicate::TraceIds([id].into()), &|row| row.span.trace_id == id).0, 1);
         assert!(cost(&Predicate::True, &|_| true).0 >= 15);
     }
+}
+
+#[tokio::test]
+async fn a_count_over_time_fetches_each_column_of_many_pages_at_once() {
+    let mut world = world();
+    let objects = Recorder::attach(&mut world);
+    let store = world.open().await;
+    let mut rows = spans(&world.random, (0..50_000).map(|_| (world.random.next_u128(), 4)));
+    for trace in rows.chunks_mut(4) {
+        let first = trace[0].span.start_time_unix_nano - trace[0].span.start_time_unix_nano % 1_000_000;
+        trace
+            .iter_mut()
+            .for_each(|row| row.span.start_time_unix_nano = first + world.random.in_range(0..1_000_000));
+    }
+    compact_with(&mut world, &store, &rows).await;
+    store.set_cluster_id(7).await.unwrap();
+    crate::tiering::tier(&store).await;
+
+    objects.take();
+    let scope = scope();
+    let request = ScanRequest { by_start: true, ..reads::request(Signal::Traces, &scope, &Predicate::True) };
+    let budget = ScanBudget::unlimited();
+    let minute = |time: u64| ((time - START).div_ceil(60_000_000_000)) as u32;
+    let mut minutes = Vec::new();
+    let scanned = store.pin().scan(&request, &budget, &mut |batch| {
+        batch.references()?;
+        minutes.extend(batch.map_start_seconds(minute)?.expect("the segment is compressed"));
+        Ok(Flow::Continue)
+    });
+    scanned.unwrap();
+    assert_eq!(
+        reads::sorted(minutes),
+        reads::sorted(rows.iter().map(|row| minute(row.span.start_time_unix_nano)))
+    );
+    let pages = budget.profile().count(Counter::PagesRead);
+    let downloads = objects.take();
+    assert!(pages >= 49 && downloads.requests <= 12, "{pages} pages in {} requests", downloads.requests);
+    assert!(downloads.bytes <= store.status().tiered_bytes / 12, "{} bytes", downloads.bytes);
 }
 
 #[tokio::test]

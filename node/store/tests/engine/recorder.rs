@@ -18,6 +18,8 @@ use crate::world::World;
 #[derive(Debug, Default)]
 pub(crate) struct Downloads {
     pub(crate) bytes: u64,
+    /// The number of byte ranges that had bytes to download.
+    pub(crate) requests: u64,
     /// The number of reads, including those that a cache would serve.
     pub(crate) reads: u64,
     /// The number of round trips that the thread has waited for.
@@ -33,6 +35,7 @@ impl Downloads {
             self.arrivals.entry(object.name.clone()).or_insert_with(|| vec![0; object.bytes as usize]);
         let mut last = 0;
         for range in ranges {
+            let before = self.bytes;
             for arrival in &mut arrivals[range.start as usize..range.end.min(object.bytes) as usize] {
                 if *arrival == 0 {
                     *arrival = self.round_trips.saturating_add(1);
@@ -40,6 +43,7 @@ impl Downloads {
                 }
                 last = last.max(*arrival);
             }
+            self.requests += u64::from(self.bytes > before);
         }
         last
     }

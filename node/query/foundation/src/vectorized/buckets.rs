@@ -4,6 +4,8 @@ use oteld_columnar::scan::{ColumnBatch, FormatError};
 
 use super::Ids;
 
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
 /// A partition of the time axis. The bucket of a time is the number of boundaries at or before it.
 pub struct TimeBuckets {
     /// Ascending, distinct times in Unix nanoseconds.
@@ -11,6 +13,8 @@ pub struct TimeBuckets {
     /// The bucket of each multiple of `1 << shift` from the first boundary, which narrows the binary search.
     table: Vec<u32>,
     shift: u32,
+    /// Whether every bucket ends with a whole second, so that rounding a time up to one does not change its bucket.
+    ends_at_seconds: bool,
 }
 
 impl TimeBuckets {
@@ -29,7 +33,8 @@ impl TimeBuckets {
             bucket += boundaries[bucket..].iter().take_while(|boundary| **boundary <= time).count();
             bucket as u32
         });
-        TimeBuckets { table: table.collect(), boundaries, shift }
+        let ends_at_seconds = boundaries.iter().all(|boundary| boundary % NANOS_PER_SECOND == 1);
+        TimeBuckets { table: table.collect(), boundaries, shift, ends_at_seconds }
     }
 
     #[inline]
@@ -64,10 +69,17 @@ impl TimeBuckets {
 
     /// Returns the bucket of each row. Does not read the times of a page that lies within one bucket.
     pub fn assign(&self, batch: &ColumnBatch<'_>) -> Result<Ids, FormatError> {
-        Ok(match batch.time_bounds().map(|times| (self.of(*times.start()), self.of(*times.end()))) {
-            Some((id, last)) if id == last => Ids::Constant { id, len: batch.len() },
-            _ => Ids::PerRow(self.of_each(batch.times()?)),
-        })
+        if let Some(times) = batch.time_bounds()
+            && self.of(*times.start()) == self.of(*times.end())
+        {
+            return Ok(Ids::Constant { id: self.of(*times.start()), len: batch.len() });
+        }
+        if self.ends_at_seconds
+            && let Some(buckets) = batch.map_start_seconds(|time| self.of(time))?
+        {
+            return Ok(Ids::PerRow(buckets));
+        }
+        Ok(Ids::PerRow(self.of_each(batch.times()?)))
     }
 
     /// The rows of a stream are in time order, and those of a trace close together, so a bucket is often the previous one.

@@ -213,12 +213,12 @@ pub(super) fn execute(
     match plan {
         Plan::Entries(request) => {
             let replies: Result<_, _> =
-                store.on_log_partitions(budget, |context| leaf::entries(context, request));
+                store.on_partitions(budget, |context| leaf::entries(context, request));
             request.finish(replies?, budget)
         }
         Plan::Metric(plan) => {
             let replies: Result<_, _> =
-                store.on_log_partitions(budget, |context| leaf::samples(context, &plan.request));
+                store.on_partitions(budget, |context| leaf::samples(context, &plan.request));
             plan.finish(replies?, &Limits::default(), budget)
         }
     }
@@ -313,9 +313,9 @@ async fn volumes_equal_the_model() {
         }
         let request = VolumesRequest { selector: query.selector.clone(), time_unix_nano };
         let mut found = BTreeMap::new();
-        for reply in store.on_log_partitions::<_, Vec<_>>(&ScanBudget::unlimited(), |context| {
-            leaf::volumes(context, &request)
-        }) {
+        for reply in store
+            .on_partitions::<_, Vec<_>>(&ScanBudget::unlimited(), |context| leaf::volumes(context, &request))
+        {
             for StreamVolume { labels, entries, bytes } in reply.unwrap() {
                 let volume = found.entry(labels).or_insert((0, 0));
                 *volume = (volume.0 + entries, volume.1 + bytes);

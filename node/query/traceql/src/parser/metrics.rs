@@ -13,10 +13,10 @@ use oteld_query_foundation::QueryError;
 
 use super::condition::{NEGATION_BINDING, arithmetic_op, comparison_op};
 use super::types::check_numeric;
-use super::{Parser, error_at};
+use super::{Hints, Parser, error_at};
 use crate::ast::{
-    Aggregation, ArithmeticOp, Comparison, Computed, MetricsFunction, MetricsQuery, Op, SeriesExpr,
-    SeriesStage, Spanset,
+    Aggregation, ArithmeticOp, Comparison, Computed, MetricsFunction, MetricsQuery, Op, SampleHint,
+    SeriesExpr, SeriesStage, Spanset,
 };
 use crate::frequent_values::VALUES_MAX;
 use crate::item::{Item, arithmetic};
@@ -37,14 +37,15 @@ pub fn parse_metrics(text: &str, length_max: usize) -> Result<MetricsQuery, Quer
     let mut parser = Parser::of_text(text, length_max)?;
     if parser.begins_pipeline() && parser.upcoming().find_map(function_name) == Some(COMPARE) {
         let comparison = parser.compare_function()?;
-        parser.hints()?;
-        return Ok(MetricsQuery::Compare(comparison));
+        let sample = parser.hints()?.sample.unwrap_or(SampleHint::Adaptive);
+        return Ok(MetricsQuery::Compare(comparison, sample));
     }
     let Term::Series(expression) = parser.series_expression()? else {
         return Err(error_at(Position::START, "the query needs a metrics function such as rate()"));
     };
-    let exemplars_max = parser.hints()?;
-    Ok(MetricsQuery::Series { aggregations: parser.aggregations, expression, exemplars_max })
+    let Hints { exemplars: exemplars_max, sample } = parser.hints()?;
+    let sample = sample.unwrap_or(SampleHint::Exact);
+    Ok(MetricsQuery::Series { aggregations: parser.aggregations, expression, exemplars_max, sample })
 }
 
 /// Returns the text of a token if it names a metrics function.

@@ -32,6 +32,7 @@ async fn duplicate_span_within_request_counts_once() {
         with_exemplars: false,
         is_intermediate: false,
         is_divisible: false,
+        is_sample: false,
         with_histogram: false,
         by: Vec::new(),
         intervals: Intervals::one(START - 1..END),

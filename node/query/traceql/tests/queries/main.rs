@@ -2,4 +2,6 @@
 
 mod async_traces;
 mod differential;
+mod estimates;
 mod reference;
+mod start_seconds;

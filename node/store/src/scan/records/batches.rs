@@ -69,26 +69,27 @@ pub(crate) fn scan(
     request: &ScanRequest<'_>,
     visit: BatchVisitor<'_>,
 ) -> Result<(), ScanError> {
-    scan_with(sources, &sources.segments, request, PagePrefetcher::default(), visit)
+    sources.budget.profile().describe(|| request.to_string());
+    scan_with(sources, &sources.segments, request, &mut PagePrefetcher::default(), visit).map(drop)
 }
 
-/// Same as [`scan`], for a caller that knows which of the segments to read, and which columns to prefetch.
+/// Same as [`scan`], for a caller that knows which of the segments to read, and which columns to prefetch. Breaks if the
+/// visitor has stopped the scan.
 pub(super) fn scan_with(
     sources: &Sources<'_>,
     segments: &[&OpenSegment],
     request: &ScanRequest<'_>,
-    prefetcher: PagePrefetcher,
+    prefetcher: &mut PagePrefetcher,
     visit: BatchVisitor<'_>,
-) -> Result<(), ScanError> {
-    sources.budget.profile().describe(|| request.to_string());
+) -> Result<ControlFlow<()>, ScanError> {
     let pruning = Pruning::new(request.predicate);
     let memory = sources.budget.reservation();
     let mut scan =
         BatchScan { sources, request, pruning, memory, rank_max: u64::MAX, logs: None, split_traces: None };
     if scan.run(segments, prefetcher, visit)?.is_break() {
-        return Ok(());
+        return Ok(ControlFlow::Break(()));
     }
-    scan.split_traces.map_or(Ok(()), |split| split.assemble(scan.rank_max, visit))
+    scan.split_traces.map_or(Ok(ControlFlow::Continue(())), |split| split.assemble(scan.rank_max, visit))
 }
 
 struct BatchScan<'a> {
@@ -108,7 +109,7 @@ impl<'a> BatchScan<'a> {
     fn run(
         &mut self,
         segments: &[&'a OpenSegment],
-        mut prefetcher: PagePrefetcher,
+        prefetcher: &mut PagePrefetcher,
         visit: BatchVisitor<'_>,
     ) -> Result<ControlFlow<()>, ScanError> {
         let sources = self.sources;

@@ -4,6 +4,7 @@ mod prune;
 mod row_bitmaps;
 mod text_search;
 pub(super) mod batches;
+pub(crate) mod by_start;
 mod dedup;
 mod dedup_content;
 mod span_keys;

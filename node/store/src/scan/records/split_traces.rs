@@ -1,6 +1,7 @@
 //! Withholds the traces that a scan cannot deliver page by page, and assembles them from all their pages at the end.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use foldhash::{HashMap, HashSet};
 use oteld_columnar::model::{Rows, Signal, SpanRow};
@@ -76,8 +77,12 @@ impl<'a> SplitTraces<'a> {
     }
 
     /// Visits the deduplicated spans of these traces, a bounded number of whole traces at a time. Omits the traces
-    /// that rank after `rank_max` or a later cutoff.
-    pub(super) fn assemble(self, mut rank_max: u64, visit: BatchVisitor<'_>) -> Result<(), ScanError> {
+    /// that rank after `rank_max` or a later cutoff. Breaks if the visitor stops.
+    pub(super) fn assemble(
+        self,
+        mut rank_max: u64,
+        visit: BatchVisitor<'_>,
+    ) -> Result<ControlFlow<()>, ScanError> {
         let ScanRequest { order, projection, deduplication, .. } = *self.request;
         // With `Rows`, every trace here has duplicates, and so needs complete rows.
         let projection = if deduplication == Deduplication::Rows { Projection::ALL } else { projection };
@@ -100,7 +105,7 @@ impl<'a> SplitTraces<'a> {
                 Ok(flow)
             })?;
         }
-        Ok(())
+        Ok(if flow == Flow::Stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 }
 
@@ -170,8 +175,9 @@ fn gather(
     // Few pages are left after pruning that lack the traces, so testing their ids first would only add a round trip.
     let is_whole = projection.has_whole_spans();
     let prefetcher =
-        PagePrefetcher::expecting(if is_whole { &[ColumnRole::All] } else { ColumnRole::SPAN_TRACE_ID });
-    batches::scan_with(sources, &segments, &request, prefetcher, &mut |mut batch| {
+        &mut PagePrefetcher::expecting(if is_whole { &[ColumnRole::All] } else { ColumnRole::SPAN_TRACE_ID });
+    profile.describe(|| request.to_string());
+    _ = batches::scan_with(sources, &segments, &request, prefetcher, &mut |mut batch| {
         let _timer = profile.time(Phase::Materialize);
         batch.retain_traces(|id| wanted.contains(&id))?;
         if batch.is_empty() {

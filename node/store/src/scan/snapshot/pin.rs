@@ -39,16 +39,18 @@ pub struct Pin {
     pub(crate) cursors: Arc<Cursors>,
     /// Also has the changes after the snapshot.
     pub(crate) changes: Arc<ChangeLog>,
-    /// Set if log scans cover only a part of the snapshot.
-    pub(crate) log_partition: Option<LogPartition>,
+    /// Set if scans of logs, and of spans by start, cover only a part of the snapshot.
+    pub(crate) partition: Option<ScanPartition>,
     /// Counts the rows read from memtables.
     pub(crate) rows_read: Arc<AtomicU64>,
 }
 
-/// One thread's share of a log scan. Pages are assigned in turn, unless they may have duplicates, or are
-/// tiered, where neighbours share requests. These pages and all memtable rows are assigned by shard.
+/// One thread's share of a scan.
+///
+/// Pages of logs are assigned in turn, unless they may have duplicates, or are tiered, where neighbours share requests. These
+/// pages and all memtable rows are assigned by shard. Spans are assigned by window if that is balanced, and otherwise by shard.
 #[derive(Clone, Debug)]
-pub(crate) struct LogPartition {
+pub(crate) struct ScanPartition {
     pub index: usize,
     pub count: usize,
     pub shards: BTreeSet<Shard>,
@@ -63,7 +65,7 @@ impl Pin {
             floors: Arc::default(),
             tombstones: Arc::default(),
             has_all_shards: true,
-            log_partition: None,
+            partition: None,
             ..self.clone()
         }
     }
@@ -85,13 +87,14 @@ impl Pin {
         (left.segments.0.len() < self.segments.0.len()).then_some(left)
     }
 
-    /// Returns a copy of the snapshot whose log scans cover partition `index` of `count`. For the same request, the
-    /// partitions together deliver every record, and all copies of a record are in one partition. Unlike
-    /// partitions by shard, they are balanced even if a query reads a single stream.
+    /// Returns a copy of the snapshot that covers partition `index` of `count` in scans of logs, and in unordered scans of
+    /// spans [by start](oteld_columnar::scan::ScanRequest::by_start). Other reads cover all of it. For the same request, the
+    /// partitions together deliver every row, and its copies are in one partition. Unlike partitions by shard, they are
+    /// balanced even if a query reads a single stream, and do not each load the metadata of all segments of spans.
     ///
     /// Some rows can only be divided by shard. This partition gets those of `shards`; every shard must be in one partition.
-    pub fn log_partition(&self, index: usize, count: usize, shards: BTreeSet<Shard>) -> Pin {
-        Pin { log_partition: (count > 1).then_some(LogPartition { index, count, shards }), ..self.clone() }
+    pub fn partition(&self, index: usize, count: usize, shards: BTreeSet<Shard>) -> Pin {
+        Pin { partition: (count > 1).then_some(ScanPartition { index, count, shards }), ..self.clone() }
     }
 
     fn with_segments(&self, keep: impl Fn(&OpenSegment) -> bool) -> Pin {

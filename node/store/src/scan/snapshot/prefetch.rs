@@ -10,6 +10,7 @@ use std::ops::Range;
 use oteld_columnar::page::{ColumnBatch, ColumnRole};
 use oteld_columnar::scan::ScanError;
 use oteld_env::cancellation_point;
+use oteld_env::objects::coalesce;
 
 use super::{PageRef, ScanChunk, Sources};
 use crate::segment::open::OpenSegment;
@@ -25,6 +26,9 @@ const MISSES_MAX: u64 = 16;
 /// If a scan reads most pages of a segment, it fetches those up to this size whole, so that neighbours share a request.
 /// Their columns would take hundreds of requests per megabyte.
 const SMALL_PAGE_BYTES: u64 = 32 << 10;
+
+/// Within column chunks, one request also covers gaps of up to this size, such as the columns of a few pruned pages.
+const CHUNK_GAP_BYTES_MAX: u64 = 16 << 10;
 
 /// Maximum number of column roles whose uses are counted. Attribute keys can be generated.
 const ROLES_MAX: usize = 1024;
@@ -134,6 +138,14 @@ fn prefetch_columns<'p, 'a: 'p>(
     prefetch_ranges(sources, with_ranges)
 }
 
+/// The byte ranges to prefetch from one segment.
+struct SegmentRanges<'a> {
+    segment: &'a OpenSegment,
+    ranges: Vec<Range<u64>>,
+    /// 0 unless they are of several pages in column chunks.
+    gap_bytes_max: u64,
+}
+
 /// Prefetches the byte ranges that each of `pages` needs, if it is tiered. Stops when the window is full, and returns the
 /// number of pages covered.
 pub(crate) fn prefetch_ranges<'p, 'a: 'p>(
@@ -141,7 +153,7 @@ pub(crate) fn prefetch_ranges<'p, 'a: 'p>(
     mut pages: impl Iterator<Item = (&'p PageRef<'a>, Vec<Range<u64>>)>,
 ) -> usize {
     // The ranges of a segment are passed on together, so that neighbours share a request.
-    let mut segments: Vec<(&OpenSegment, Vec<Range<u64>>)> = Vec::new();
+    let mut segments: Vec<SegmentRanges<'_>> = Vec::new();
     let mut bytes = 0;
     let mut count = 0;
     let mut tiered_count = 0;
@@ -154,22 +166,26 @@ pub(crate) fn prefetch_ranges<'p, 'a: 'p>(
             continue;
         }
         tiered_count += 1;
-        if page.bytes() <= SMALL_PAGE_BYTES
+        if let Some(whole) = page.offset.map(|offset| offset..offset + page.bytes)
+            && page.bytes <= SMALL_PAGE_BYTES
             && sources.is_mostly_read(page.segment)
-            && ranges.extract_if(.., |range| page.range.contains(&range.start)).count() > 0
+            && ranges.extract_if(.., |range| whole.contains(&range.start)).count() > 0
         {
-            ranges.push(page.range.clone());
+            ranges.push(whole);
         }
         bytes += ranges.iter().map(|range| range.end - range.start).sum::<u64>();
-        match segments.iter_mut().rfind(|(segment, _)| segment.meta.id == page.segment.meta.id) {
-            Some((_, earlier)) => earlier.extend(ranges),
-            None => segments.push((page.segment, ranges)),
+        match segments.iter_mut().rfind(|earlier| earlier.segment.meta.id == page.segment.meta.id) {
+            Some(earlier) => {
+                earlier.ranges.extend(ranges);
+                earlier.gap_bytes_max = if page.offset.is_some() { 0 } else { CHUNK_GAP_BYTES_MAX };
+            }
+            None => segments.push(SegmentRanges { segment: page.segment, ranges, gap_bytes_max: 0 }),
         }
     }
-    for (segment, ranges) in &segments {
+    for SegmentRanges { segment, ranges, gap_bytes_max } in segments {
         // A prefetch can block.
         cancellation_point();
-        segment.prefetch(ranges);
+        segment.prefetch(&coalesce(ranges, gap_bytes_max));
     }
     count
 }

@@ -3,7 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,7 +16,7 @@ use oteld_columnar::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScop
 use oteld_env::{DiskFile, cancellation_point};
 
 use super::overlaps::Overlaps;
-use super::pin::{LogPartition, Pin};
+use super::pin::{Pin, ScanPartition};
 use super::prefetch::PagePrefetcher;
 use crate::memtable::{MemParts, PinnedBucket};
 use crate::segment::deleted::DeletionVector;
@@ -48,8 +48,9 @@ pub(crate) struct PageRef<'a> {
     pub(crate) index: usize,
     pub(crate) time_unix_nano: RangeInclusive<u64>,
     pub(crate) rows: u64,
-    /// The byte range of the page in its file.
-    pub(super) range: Range<u64>,
+    pub(super) bytes: u64,
+    /// The offset of the page in its file; `None` if its columns are stored apart.
+    pub(super) offset: Option<u64>,
     /// The number of bytes that decompressing all columns adds.
     pub(crate) expansion_bytes: u64,
     loaded: OnceCell<LoadedSegment<'a>>,
@@ -63,14 +64,11 @@ impl<'a> PageRef<'a> {
             index,
             time_unix_nano,
             rows: page.rows,
-            range: page.range(),
+            bytes: page.bytes,
+            offset: (!page.is_chunked()).then(|| page.range().start),
             expansion_bytes: page.uncompressed_bytes() - page.bytes,
             loaded: OnceCell::new(),
         }
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
-        self.range.end - self.range.start
     }
 }
 
@@ -127,7 +125,7 @@ pub(crate) struct Sources<'a> {
     last: RefCell<Option<(u64, Arc<Segment>)>>,
     /// The ids of the tiered segments in which pruning left most pages.
     mostly_read: RefCell<BTreeSet<u64>>,
-    partition: Option<(LogPartition, Overlaps)>,
+    partition: Option<(ScanPartition, Overlaps)>,
     /// The deleted rows of the segments that were read, by id, and the deleted records of the memtables under `None`.
     deleted: RefCell<HashMap<Option<u64>, Arc<DeletionVector>>>,
 }
@@ -180,22 +178,27 @@ impl<'a> Sources<'a> {
         });
         let buckets = buckets.collect();
         let mut narrowed = BTreeMap::new();
-        for segment in pin.segments.0.iter().filter(|_| !pin.has_all_shards) {
-            let gone = pin.dropped.of(&segment.meta);
-            if !gone.is_disjoint(&scope.shards) {
-                narrowed.insert(segment.meta.id, scope.shards.difference(&gone).copied().collect());
+        let mut segments = Vec::new();
+        for segment in &pin.segments.0 {
+            let info = &segment.meta.info;
+            if info.signal != signal
+                || !times
+                    .may_have(info.min_time_unix_nano..=info.max_time_unix_nano, segment.last_end_unix_nano())
+                || !segment.may_have_tenant(&scope.tenant)
+            {
+                continue;
+            }
+            if !pin.has_all_shards {
+                let gone = pin.dropped.of(&segment.meta);
+                if !gone.is_disjoint(&scope.shards) {
+                    narrowed.insert(segment.meta.id, scope.shards.difference(&gone).copied().collect());
+                }
+            }
+            let shards = shards_in(&narrowed, scope, segment);
+            if info.shards.iter().any(|shard| shards.contains(shard)) {
+                segments.push(&**segment);
             }
         }
-        let segments = pin.segments.0.iter().map(|segment| &**segment).filter(|segment| {
-            let info = &segment.meta.info;
-            let shards = shards_in(&narrowed, scope, segment);
-            info.signal == signal
-                && times
-                    .may_have(info.min_time_unix_nano..=info.max_time_unix_nano, segment.last_end_unix_nano())
-                && segment.may_have_tenant(&scope.tenant)
-                && info.shards.iter().any(|shard| shards.contains(shard))
-        });
-        let segments = segments.collect();
         Sources {
             pin,
             signal,
@@ -227,7 +230,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Restricts the sources to one partition.
-    pub(crate) fn partition(&mut self, partition: LogPartition) {
+    pub(crate) fn partition(&mut self, partition: ScanPartition) {
         let overlaps = self.overlaps();
         self.parts.retain_mut(|MemParts { batch, parts }| {
             parts.retain(|part| partition.shards.contains(&batch.parts()[*part].shard));
@@ -354,7 +357,7 @@ impl<'a> Sources<'a> {
     pub(crate) fn charge(&self, chunk: &ScanChunk<'_>) -> Result<(), ScanError> {
         let (counter, rows, bytes) = match chunk {
             ScanChunk::Parts(parts) => (Counter::MemtableBatches, parts.row_count(), parts.byte_count()),
-            ScanChunk::Page(page) => (Counter::PagesRead, page.rows, page.bytes()),
+            ScanChunk::Page(page) => (Counter::PagesRead, page.rows, page.bytes),
         };
         if let ScanChunk::Parts(_) = chunk {
             self.rows_read.fetch_add(rows, Ordering::Relaxed);

@@ -48,13 +48,22 @@ impl<'a> WrittenColumn<'a> {
     }
 }
 
-/// The stored form of a page, and the directory entries of its columns.
+/// A page as one table of stored columns, and the directory entries of its columns.
 pub(super) struct StoredPage {
     pub bytes: Vec<u8>,
     pub columns: Vec<PageColumn>,
 }
 
 impl StoredPage {
+    /// Yields the id and the stored bytes of each column.
+    pub(super) fn column_bytes(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let len: u64 = self.columns.iter().map(|column| column.bytes).sum();
+        let mut rest = &self.bytes[self.bytes.len() - len as usize..];
+        self.columns.iter().map(move |column| {
+            (column.id, rest.split_off(..column.bytes as usize).expect("the table ends with its columns"))
+        })
+    }
+
     /// Returns the size by which the page's indexes are limited. It omits the references, because a copy has others, and should
     /// still have the filters that a flush would build.
     pub(super) fn size(&self) -> PageSize {

@@ -22,7 +22,6 @@ use thiserror::Error;
 use super::column_writer::{StoredPage, WrittenColumn};
 use super::{FILTERED_BYTES_MIN, SegmentWriter};
 use crate::segment::columns::{decompress, stored_columns};
-use crate::segment::directory::Section;
 use crate::segment::{
     AppliedId, ColumnList, Group, PageColumn, PageInfo, Segment, SegmentError, SegmentInfo, linked_bytes,
 };
@@ -81,7 +80,9 @@ impl Segment {
         let indices: Vec<usize> = groups.iter().map(|(_, index)| *index).collect();
         let mut source = CopySource::open(self, &indices).map_err(CopyError::Read)?;
         let SegmentInfo { signal, window, .. } = *self.info();
-        let mut writer = SegmentWriter::create(disk, path, signal, window).map_err(CopyError::Write)?;
+        let writer = SegmentWriter::create(disk, path, signal, window).map_err(CopyError::Write)?;
+        // The cluster may not support a later version yet.
+        let mut writer = writer.with_version(self.directory.version());
         if self.is_compressed() {
             writer.enable_compression();
         }
@@ -128,28 +129,28 @@ impl SegmentWriter {
             self.index.dictionaries.copy_group(dictionaries, index, number as u32, may_have_key);
         }
         for index in group.pages.clone() {
-            let mut bytes = segment.read_stored_page(&*source.file, index).map_err(CopyError::Read)?;
-            let mut page = segment.pages()[index].clone();
+            let bytes = segment.read_stored_page(&*source.file, index).map_err(CopyError::Read)?;
+            let page = segment.pages()[index].clone();
             let corrupt = |error| CopyError::Read(SegmentError::corrupt(segment.path())(error));
             if self.signal == Signal::Traces {
                 self.index
                     .traces
                     .extend(trace_ids(&page, &bytes).map_err(corrupt)?.iter().map(trace_id_hash));
             }
-            if first_entry != group.entries.start || page.has_linked_columns() {
+            let stored = if first_entry != group.entries.start || page.has_linked_columns() {
                 let moved = MovedPage { index, stored: &bytes, entries: &group.entries, first_entry };
-                let stored = self.relocate(source, &moved).map_err(CopyError::Read)?;
-                page.columns = ColumnList::new(&stored.columns);
-                Section { len: page.bytes, checksum: page.checksum } = Section::of(&stored.bytes);
-                bytes = stored.bytes;
-            }
+                self.relocate(source, &moved).map_err(CopyError::Read)?
+            } else {
+                StoredPage { bytes, columns: page.columns.iter().collect() }
+            };
             self.index
                 .add_filters(source.filters.remove(&index).expect("the source was opened for the group"));
             if self.signal == Signal::Logs {
                 self.index.text.copy_page(page.rows as usize, source.postings.remove(&index));
             }
-            self.pages.push(PageInfo { group: number, offset: self.output.position(), ..page });
-            self.output.write(&bytes).map_err(CopyError::Write)?;
+            let (layout, bytes) = self.write_page(&stored, &page.summary).map_err(CopyError::Write)?;
+            let columns = ColumnList::new(&stored.columns);
+            self.pages.push(PageInfo { group: number, layout, bytes, columns, ..page });
         }
         Ok(())
     }
