@@ -19,8 +19,18 @@ const OPT_IN_APIS = /^\/(prometheus|loki|tempo)\//;
 export interface Query<T> {
   /** Equal for equal requests. */
   key: string;
-  /** `warnings` has the reasons why the data may be partial. */
-  run(signal: AbortSignal): Promise<{ data: T; warnings: string[] }>;
+  /** With `acceptsPreview`, the answer may be an estimate that has a `refinement`. */
+  run(signal: AbortSignal, acceptsPreview?: boolean): Promise<Answer<T>>;
+}
+
+export interface Answer<T> {
+  data: T;
+  /** The reasons why the data may be partial. */
+  warnings: string[];
+  /** Present if the data is an estimate: the share of the traces that the server read, from 0 to 1. */
+  sampledShare?: number;
+  /** Requests the exact data. Absent if the data is exact, or if the user asked for an estimate. */
+  refinement?: Query<T>;
 }
 
 export class ApiError extends Error {
@@ -86,38 +96,57 @@ function jsonBody(body: object): RequestInit {
 export function map<A, B>(query: Query<A>, convert: (data: A) => B): Query<B> {
   return {
     key: query.key,
-    run: (signal) => query.run(signal).then(({ data, warnings }) => ({ data: convert(data), warnings })),
+    async run(signal, acceptsPreview) {
+      const { data, refinement, ...rest } = await query.run(signal, acceptsPreview);
+      return { ...rest, data: convert(data), refinement: refinement && map(refinement, convert) };
+    },
   };
+}
+
+/** Returns a query that waits for the final result, instead of showing an estimate first. */
+export function withoutPreview<T>(query: Query<T>): Query<T> {
+  return { key: query.key, run: (signal) => query.run(signal) };
 }
 
 /** Runs queries concurrently. */
 export function all<T extends unknown[]>(...queries: { [Index in keyof T]: Query<T[Index]> }): Query<T> {
   return {
     key: queries.map(({ key }) => key).join(" "),
-    async run(signal) {
-      const results = await Promise.all(queries.map((query) => query.run(signal)));
+    async run(signal, acceptsPreview) {
+      const results = await Promise.all(queries.map((query) => query.run(signal, acceptsPreview)));
       const warnings = new Set(results.flatMap((result) => result.warnings));
-      return { data: results.map(({ data }) => data) as T, warnings: [...warnings] };
+      const shares = results.flatMap(({ sampledShare }) => sampledShare ?? []);
+      // A refinement repeats only the queries that returned a preview.
+      const remaining = results.map((result) => result.refinement ?? { key: "", run: async () => result });
+      return {
+        data: results.map(({ data }) => data) as T,
+        warnings: [...warnings],
+        sampledShare: shares.length > 0 ? Math.min(...shares) : undefined,
+        refinement: results.some(({ refinement }) => refinement) ? (all(...remaining) as Query<T>) : undefined,
+      };
     },
   };
 }
 
-/** Runs `fallback` unless the result of `first` is sufficient. */
+/** Runs `fallback` unless the result of `first` is sufficient. Only `fallback` can return a preview. */
 export function orElse<T>(first: Query<T>, isSufficient: (data: T) => boolean, fallback: Query<T>): Query<T> {
   return {
     key: `${first.key} ${fallback.key}`,
-    run: (signal) => first.run(signal).then((result) => (isSufficient(result.data) ? result : fallback.run(signal))),
+    async run(signal, acceptsPreview) {
+      const result = await first.run(signal);
+      return isSufficient(result.data) ? result : fallback.run(signal, acceptsPreview);
+    },
   };
 }
 
-/** Runs a query that depends on the result of another. `key` identifies any other inputs of `next`. */
+/** Runs a query that depends on the result of another, without previews. `key` identifies other inputs of `next`. */
 export function andThen<A, B>(first: Query<A>, key: string, next: (data: A) => Query<B>): Query<B> {
   return {
     key: `${first.key} ${key}`,
     async run(signal) {
       const earlier = await first.run(signal);
-      const { data, warnings } = await next(earlier.data).run(signal);
-      return { data, warnings: [...new Set([...earlier.warnings, ...warnings])] };
+      const later = await next(earlier.data).run(signal);
+      return { ...later, warnings: [...new Set([...earlier.warnings, ...later.warnings])] };
     },
   };
 }
@@ -126,7 +155,7 @@ export function andThen<A, B>(first: Query<A>, key: string, next: (data: A) => Q
 export function sliding<T>(durationMs: number, build: (range: TimeRange) => Query<T>): Query<T> {
   return {
     key: build({ start: 0, end: durationMs }).key,
-    run: (signal) => build(endingAt(Date.now(), durationMs)).run(signal),
+    run: (signal, acceptsPreview) => build(endingAt(Date.now(), durationMs)).run(signal, acceptsPreview),
   };
 }
 

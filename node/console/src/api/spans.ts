@@ -2,7 +2,7 @@
 import { parseSides, type Distribution, type Sides } from "../model/comparison";
 import { toHistogram, type Histogram } from "../model/heatmap";
 import { bucketGrid, sum, type Grid } from "../model/series";
-import { fieldSyntax, nanos, operationCondition, withCondition, withStage } from "../model/spansets";
+import { fieldSyntax, nanos, operationCondition, withCondition, withMetricStage, withStage } from "../model/spansets";
 import { quote } from "../model/syntax";
 import { HOUR, SECOND, toNanos, widen, type TimeRange } from "../model/time";
 import { all, andThen, constant, map, orElse, type Query } from "./http";
@@ -20,7 +20,7 @@ const CANDIDATES_PER_RESULT = 100;
 
 /** The bounds are in milliseconds. */
 export function latencyHistogram(query: string, grid: Grid): Query<Histogram> {
-  const matrix = traceMetrics(withStage(query, "histogram_over_time(duration) by (status)"), grid);
+  const matrix = traceMetrics(withMetricStage(query, "histogram_over_time(duration) by (status)"), grid);
   return map(matrix, (data) => toHistogram(data, SECOND));
 }
 

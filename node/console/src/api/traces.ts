@@ -1,10 +1,11 @@
 // Tempo's search API, and the JSON API for single traces (proto/api/src/data.rs, proto/api/src/analysis.rs).
 import { formatDuration } from "../model/format";
-import { align, type Grid, type Labels, type Matrix } from "../model/series";
-import { withStage } from "../model/spansets";
+import { align, place, type Grid, type Labels, type Matrix, type Series } from "../model/series";
+import { withMetricStage, withStage } from "../model/spansets";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { get, map, type Query } from "./http";
 import { recordSearch } from "./metrics";
+import { finalMetrics, previewedMetrics, type MetricsBody } from "./sampling";
 
 export type Attributes = Record<string, unknown>;
 
@@ -174,32 +175,45 @@ export function tagValues(tag: string, range: TimeRange, query?: string): Query<
   );
 }
 
+interface TempoSeries {
+  labels: KeyValue[];
+  samples: { timestampMs: string; value?: number; lower?: number; upper?: number }[];
+}
+
+function toSeries({ labels, samples }: TempoSeries, grid: Grid, isEstimate: boolean): Series {
+  const values = align(
+    grid,
+    samples.map(({ timestampMs, value = 0 }) => [Number(timestampMs), value]),
+  );
+  if (!isEstimate) return { labels: toLabels(labels), values };
+  const intervals = place(
+    grid,
+    samples.map(({ timestampMs, lower = -Infinity, upper = Infinity }) => [Number(timestampMs), { lower, upper }]),
+  );
+  return { labels: toLabels(labels), values, intervals };
+}
+
+/** Evaluates a metric query on a grid. The first answer may be an estimate; `source` is always the given query. */
 export function traceMetrics(query: string, grid: Grid): Query<Matrix> {
-  type Body = { series: { labels: KeyValue[]; samples: { timestampMs: string; value?: number }[] }[] };
-  const params = { q: query, ...inSeconds({ start: grid.start - grid.step, end: grid.end }), step: grid.step / SECOND };
-  return map(get<Body>("/tempo/api/metrics/query_range", params), ({ series }) => ({
+  type Body = MetricsBody & { series: TempoSeries[] };
+  const params = { ...inSeconds({ start: grid.start - grid.step, end: grid.end }), step: grid.step / SECOND };
+  return map(previewedMetrics<Body>("/tempo/api/metrics/query_range", query, params), ({ series, status }) => ({
     grid,
     source: { language: "traceql", query },
-    series: series.map(({ labels, samples }) => ({
-      labels: toLabels(labels),
-      values: align(
-        grid,
-        samples.map(({ timestampMs, value = 0 }) => [Number(timestampMs), value]),
-      ),
-    })),
+    series: series.map((one) => toSeries(one, grid, status === "PARTIAL")),
   }));
 }
 
-/** Evaluates a metric query once, over the whole range. */
+/** Evaluates a metric query once, over the whole range. The result is exact unless the query has a `sample` hint. */
 export function traceTotals(query: string, range: TimeRange): Query<{ labels: Labels; value: number }[]> {
-  type Body = { series?: { labels: KeyValue[]; value?: number }[] };
-  return map(get<Body>("/tempo/api/metrics/query", { q: query, ...inSeconds(range) }), ({ series = [] }) =>
+  type Body = MetricsBody & { series?: { labels: KeyValue[]; value?: number }[] };
+  return map(finalMetrics<Body>("/tempo/api/metrics/query", query, inSeconds(range)), ({ series = [] }) =>
     series.map(({ labels, value = 0 }) => ({ labels: toLabels(labels), value })),
   );
 }
 
 export function spanVolume(query: string, grid: Grid): Query<Matrix> {
-  return recordSearch(traceMetrics(withStage(query, "count_over_time() by (status)"), grid), query);
+  return recordSearch(traceMetrics(withMetricStage(query, "count_over_time() by (status)"), grid), query);
 }
 
 function tracePath(traceId: string): string {

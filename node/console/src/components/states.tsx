@@ -1,12 +1,13 @@
-// The loading, empty, error and partial states of a query.
+// The loading, empty, error, partial and estimated states of a query.
 import type { ComponentChildren } from "preact";
 import { isDenial, statusOf } from "../api/http";
+import { formatPercent } from "../model/format";
 import { DAY } from "../model/time";
 import { offerSignIn } from "../state/credentials";
 import { range } from "../state/range";
 import { pageLink, refresh, viewLink } from "../state/router";
 import type { QueryState } from "../state/useQuery";
-import type { Tone } from "./display";
+import { Badge, type Tone } from "./display";
 import { Icon } from "./Icon";
 
 interface ResultProps<T> {
@@ -14,13 +15,39 @@ interface ResultProps<T> {
   children(data: T): ComponentChildren;
 }
 
-/** Renders a query's data, or the reason why it is absent or incomplete. */
-export function Result<T>({ of: { data, error, warnings, isLoading }, children }: ResultProps<T>) {
+/** Renders a query's data, or the reason why it is absent or incomplete. It marks an estimate. */
+export function Result<T>({ of: state, children }: ResultProps<T>) {
+  const { data, error, warnings, isLoading, sampledShare, refinement, refinementError } = state;
   return (
     <div class="result" aria-busy={isLoading}>
       {warnings.length > 0 && <PartialResult warnings={warnings} />}
+      {sampledShare !== undefined && <EstimateLabel share={sampledShare} isRefining={refinement !== undefined} />}
       {error ? <Failure error={error} /> : data === undefined ? <Skeleton /> : children(data)}
+      {refinementError && <RefinementFailure error={refinementError} />}
     </div>
+  );
+}
+
+function EstimateLabel({ share, isRefining }: { share: number; isRefining: boolean }) {
+  return (
+    <div class="estimate-label" role="status" data-refining={isRefining}>
+      <Badge tone="info">
+        Estimate from {formatPercent(share)} of traces{isRefining && ", refining…"}
+      </Badge>
+    </div>
+  );
+}
+
+function RefinementFailure({ error }: { error: Error }) {
+  return (
+    <Notice tone="bad">
+      <div class="row">
+        Cannot load the exact result: {error.message}
+        <button class="button" onClick={refresh}>
+          Retry
+        </button>
+      </div>
+    </Notice>
   );
 }
 

@@ -1,4 +1,5 @@
 // Arranges the series of TraceQL's `histogram_over_time()` as rows of cells.
+import { addIntervals, type Intervals } from "./estimate";
 import { sum, timestamps, type Grid, type Matrix } from "./series";
 
 /** The spans with a value that is greater than `above` and at most `upTo`. */
@@ -8,6 +9,8 @@ export interface Bucket {
   /** One count per timestamp of the grid. */
   counts: number[];
   failures: number[];
+  /** Present if the counts are estimates. */
+  intervals?: Intervals;
 }
 
 export interface Histogram {
@@ -30,8 +33,13 @@ export function toHistogram({ grid, series }: Matrix, unit = 1): Histogram {
   const buckets = Array.from({ length }, (_, index) => bucket(lowest * 2 ** (index - 1), lowest * 2 ** index));
   const zero = bucket(-Infinity, buckets[0]?.above ?? 0);
 
-  for (const [index, { labels, values }] of series.entries()) {
-    const { counts, failures } = buckets[row(bounds[index] ?? 0)] ?? zero;
+  for (const [index, { labels, values, intervals }] of series.entries()) {
+    const target = buckets[row(bounds[index] ?? 0)] ?? zero;
+    const { counts, failures, intervals: earlier = [] } = target;
+    if (intervals)
+      target.intervals = intervals.map((own, column) =>
+        own ? addIntervals(earlier[column], own) : (earlier[column] ?? null),
+      );
     for (const [column, value] of values.entries()) {
       counts[column] = (counts[column] ?? 0) + (value ?? 0);
       if (labels.status === "error") failures[column] = (failures[column] ?? 0) + (value ?? 0);

@@ -31,6 +31,7 @@ export interface Plot {
   fullName?: string;
   color: string;
   values: Series["values"];
+  intervals?: Series["intervals"];
 }
 
 export function paletteColor(index: number): string {
@@ -43,11 +44,12 @@ export function levelColor(level: string): string {
 
 export function plotsByLabels(series: Series[]): Plot[] {
   const names = shortNames(series.map(({ labels }) => labels));
-  return series.map(({ labels, values }, index) => ({
+  return series.map(({ labels, values, intervals }, index) => ({
     name: names[index] ?? "",
     fullName: seriesName(labels),
     color: paletteColor(index),
     values,
+    intervals,
   }));
 }
 
@@ -79,6 +81,8 @@ export function plotsByLevel(series: Series[]): Plot[] {
 
 export function plotsByStatus(series: Series[]): Plot[] {
   return Object.entries({ error: RED, unset: BLUE, ok: TEAL }).flatMap(([name, color]) =>
-    series.filter(({ labels }) => labels.status === name).map(({ values }) => ({ name, color, values })),
+    series
+      .filter(({ labels }) => labels.status === name)
+      .map(({ values, intervals }) => ({ name, color, values, intervals })),
   );
 }

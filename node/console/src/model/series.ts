@@ -1,4 +1,5 @@
 // Time series that share a grid of timestamps, as charts need them.
+import type { Intervals } from "./estimate";
 import type { Source } from "./source";
 import { quote } from "./syntax";
 import { DAY, HOUR, MINUTE, SECOND, type TimeRange } from "./time";
@@ -14,6 +15,8 @@ export interface Series {
   labels: Labels;
   /** One value per timestamp; null is a gap. */
   values: (number | null)[];
+  /** Present if the values are estimates. */
+  intervals?: Intervals;
 }
 
 export interface Matrix {
@@ -62,12 +65,20 @@ export function timestamps({ start, end, step }: Grid): number[] {
   return Array.from({ length: Math.floor((end - start) / step) + 1 }, (_, index) => start + index * step);
 }
 
-/** Places samples on a grid. Values that are not finite become gaps, because they would break the chart's scale. */
+/** Same as `place`. Values that are not finite become gaps, because they would break the chart's scale. */
 export function align(grid: Grid, samples: [time: number, value: number][]): Series["values"] {
-  const values: Series["values"] = timestamps(grid).map(() => null);
+  return place(
+    grid,
+    samples.filter(([, value]) => Number.isFinite(value)),
+  );
+}
+
+/** Places samples on a grid; null is a gap. */
+export function place<T>(grid: Grid, samples: [time: number, value: T][]): (T | null)[] {
+  const values: (T | null)[] = timestamps(grid).map(() => null);
   for (const [time, value] of samples) {
     const index = Math.round((time - grid.start) / grid.step);
-    if (index in values && Number.isFinite(value)) values[index] = value;
+    if (index in values) values[index] = value;
   }
   return values;
 }

@@ -1,6 +1,15 @@
 // Tests the extension of spanset queries.
 import { expect, test } from "@playwright/test";
-import { durationHistogramInput, fieldSyntax, histogramField, withCondition, withStage } from "./spansets";
+import {
+  durationHistogramInput,
+  fieldSyntax,
+  histogramField,
+  sampleHint,
+  withCondition,
+  withHint,
+  withMetricStage,
+  withStage,
+} from "./spansets";
 
 test("a condition joins a single filter, and follows any other query", () => {
   const cases = {
@@ -16,6 +25,27 @@ test("comments and hints do not swallow a stage", () => {
   expect(withStage('{ .url = "http://a" } with (most_recent=true) // note', "rate()")).toBe(
     '{ .url = "http://a" } | rate()',
   );
+});
+
+test("a hint joins the existing hints", () => {
+  const cases = {
+    "{ } | rate()": "{ } | rate() with(sample=true)",
+    "{ } | rate() with ( )": "{ } | rate() with(sample=true)",
+    '{ } | rate() with (a=1, b="x, y)") // note': '{ } | rate() with(a=1, b="x, y)", sample=true)',
+    '{ name = "with(a=1)" } | rate() // with(b=2)': '{ name = "with(a=1)" } | rate() with(sample=true)',
+  };
+  for (const [query, expected] of Object.entries(cases)) expect(withHint(query, "sample=true")).toBe(expected);
+});
+
+test("the sample hint is recognized outside strings and comments", () => {
+  expect(sampleHint("{ } | rate() with(a=1, sample = false) // note")).toBe("sample = false");
+  expect(sampleHint('{ } | rate() with(span_sample=1, a="b, sample=true")')).toBeUndefined();
+  expect(sampleHint("{ } | rate() // with(sample=true)")).toBeUndefined();
+});
+
+test("the charts of a search keep its sample hint", () => {
+  expect(withMetricStage("{ } with(most_recent=true, sample=false)", "rate()")).toBe("{ } | rate() with(sample=false)");
+  expect(durationHistogramInput("{ } | histogram_over_time(duration) with(sample=true)")).toBe("{ } with(sample=true)");
 });
 
 test("histograms are recognized outside strings", () => {

@@ -12,9 +12,17 @@ export const path = computed(() => url.value.pathname.slice(BASE.length).replace
 /** The end of relative time ranges. It stays fixed within a page, so that all panels show the same range. */
 export const now = signal(Date.now());
 
+let refreshedAt: number | undefined;
+
 /** Repeats the queries of the page. */
 export function refresh() {
-  now.value = Date.now();
+  refreshedAt = Date.now();
+  now.value = refreshedAt;
+}
+
+/** Returns whether `refresh` set the current `now`, as opposed to a new page, time range or query. */
+export function isRefreshed(): boolean {
+  return now.value === refreshedAt;
 }
 
 export function param(name: string): string {
@@ -66,14 +74,15 @@ export function replaceLocation(link: string) {
 export function submitParams(params: Params) {
   batch(() => {
     setParams(params);
-    refresh();
+    now.value = Date.now();
   });
 }
 
 function readLocation() {
   const next = new URL(location.href);
   batch(() => {
-    if (next.pathname !== url.value.pathname || (next.searchParams.get("range") ?? "") !== param("range")) refresh();
+    if (next.pathname !== url.value.pathname || (next.searchParams.get("range") ?? "") !== param("range"))
+      now.value = Date.now();
     url.value = next;
   });
 }

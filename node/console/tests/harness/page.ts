@@ -29,7 +29,7 @@ export async function runQuery(page: Page, query: string) {
 
 export async function loaded(page: Page) {
   await expect(heading(page)).toBeVisible();
-  await expect(page.locator("[aria-busy=true]")).toHaveCount(0);
+  await expect(page.locator("[aria-busy=true], [data-refining=true]")).toHaveCount(0);
 }
 
 /** Points at a chart, at a share of its time axis, and returns the tooltip. */

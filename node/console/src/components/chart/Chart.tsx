@@ -2,6 +2,7 @@
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type uPlot from "uplot";
 import type { Exemplar } from "../../api/metrics";
+import { formatInterval } from "../../model/estimate";
 import { formatCount, formatTime } from "../../model/format";
 import { plotsByLabels, type Plot } from "../../model/plots";
 import type { Matrix, Series } from "../../model/series";
@@ -63,12 +64,18 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
           style={cursor.left < width / 2 ? { left: `${cursor.left}px` } : { right: `${width - cursor.left}px` }}
         >
           <span class="muted">{formatTime(grid.start + cursor.index * grid.step)}</span>
-          {greatestValues(plots, cursor.index).map(({ name, color, value }) => (
-            <div>
-              <Swatch color={color} />
-              <span class="truncate">{name}</span>
-              <strong>{format(value)}</strong>
-            </div>
+          {greatestValues(plots, cursor.index).map(({ name, color, value, interval }) => (
+            <>
+              <div>
+                <Swatch color={color} />
+                <span class="truncate">{name}</span>
+                <strong>
+                  {interval && "≈ "}
+                  {format(value)}
+                </strong>
+              </div>
+              {interval && <div class="chart-interval">{formatInterval(interval, format)}</div>}
+            </>
           ))}
         </div>
       )}
@@ -84,6 +91,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
             <span class="truncate">{plot.name}</span>
           </button>
         ))}
+        {all.some(({ intervals }) => intervals) && <span class="legend-note">estimate, 95% interval</span>}
       </div>
       {series.length > SERIES_MAX && (
         <p class="footnote">
@@ -96,7 +104,9 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
 
 function greatestValues(plots: Plot[], index: number) {
   return plots
-    .flatMap(({ name, color, values }) => (values[index] == null ? [] : [{ name, color, value: values[index] }]))
+    .flatMap(({ name, color, values, intervals }) =>
+      values[index] == null ? [] : [{ name, color, value: values[index], interval: intervals?.[index] }],
+    )
     .sort((a, b) => b.value - a.value)
     .slice(0, TOOLTIP_ROWS_MAX);
 }

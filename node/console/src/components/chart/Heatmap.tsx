@@ -1,5 +1,6 @@
 // A histogram over time. Dragging or tapping selects a region of its cells.
 import { useMemo, useRef, useState } from "preact/hooks";
+import { formatInterval } from "../../model/estimate";
 import { formatCount, formatPercent, formatTime, plural } from "../../model/format";
 import type { Bucket, Histogram } from "../../model/heatmap";
 import { BLUE, RED } from "../../model/plots";
@@ -99,6 +100,7 @@ export function Heatmap({ label, histogram, height, format, selected, onSelect }
       </div>
       <p class="legend heatmap-legend">
         <Swatch color={BLUE} /> stronger colour: more spans
+        {buckets.some(({ intervals }) => intervals) && " (estimated)"}
         {buckets.some(({ failures }) => failures.some(Boolean)) && (
           <>
             <Swatch color={RED} /> at least {formatPercent(FAILED_SHARE_MIN)} failed
@@ -176,6 +178,7 @@ function Tooltip({ histogram: { grid, buckets }, cell: { column, row }, columns,
   const bucket = buckets[row];
   if (!bucket) return null;
   const failures = bucket.failures[column] ?? 0;
+  const interval = bucket.intervals?.[column];
   const side =
     column < columns / 2 ? { left: percent((column + 1) / columns) } : { right: percent(1 - column / columns) };
   return (
@@ -185,7 +188,9 @@ function Tooltip({ histogram: { grid, buckets }, cell: { column, row }, columns,
         {bucket.above > 0 ? `${format(bucket.above)} – ` : "up to "}
         {format(bucket.upTo)}
       </div>
+      {interval && "≈ "}
       <b>{plural(bucket.counts[column] ?? 0, "span")}</b>
+      {interval && ` (${formatInterval(interval, formatCount)})`}
       {failures > 0 && `, ${formatCount(failures)} failed`}
     </div>
   );

@@ -3,9 +3,11 @@ import uPlot from "uplot";
 import type { Plot } from "../../model/plots";
 import { stack, timestamps, type Grid } from "../../model/series";
 import type { TimeRange } from "../../model/time";
+import { axisTop, drawBands, toBands } from "./intervals";
 import { timeLabels } from "./ticks";
 
 const GRID_COLOR = "#8b94a526";
+const ESTIMATE_DASH_PIXELS = [4, 3];
 const DRAG_PIXELS_MIN = 5;
 const COUNT_TICKS = Array.from({ length: 14 }, (_, power) => [1, 2, 5].map((digit) => digit * 10 ** power)).flat();
 
@@ -31,13 +33,16 @@ interface Drawing {
 
 export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
   const { grid, plots, bars, width, height, format, ticks = bars ? COUNT_TICKS : undefined } = drawing;
-  const { color, fontFamily } = getComputedStyle(parent);
+  const { color, backgroundColor, fontFamily } = getComputedStyle(parent);
   const axis = { stroke: color, font: `11px ${fontFamily}`, ticks: { show: false } };
   const rows = plots.map(({ values }) => values);
   // A bar is centred on the interval that ends at its timestamp. Lower bars are painted over the taller totals.
   const times = timestamps(grid).map((time) => (bars ? time - grid.step / 2 : time));
   const data: uPlot.AlignedData = [times, ...(bars ? stack(rows).reverse() : rows)];
-  const series = bars ? plots.map(barSeries).reverse() : plots.map((plot) => lineSeries(plot, plots.length === 1));
+  const series = bars
+    ? plots.map((plot) => barSeries(plot, backgroundColor)).reverse()
+    : plots.map((plot) => lineSeries(plot, plots.length === 1));
+  const bands = toBands(plots, bars);
 
   const options: uPlot.Options = {
     width,
@@ -49,7 +54,7 @@ export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
     series: [{}, ...series],
     scales: {
       x: { range: [grid.start - grid.step, grid.end] },
-      y: { range: (_, min, max) => uPlot.rangeNum(Math.min(0, min), Math.max(0, max) || 1, 0.1, true) },
+      y: { range: (_, min, max) => uPlot.rangeNum(Math.min(0, min), axisTop(bands, Math.max(0, max)) || 1, 0.1, true) },
     },
     axes: [
       { ...axis, size: 24, space: 80, grid: { show: false }, values: (_, ticks) => timeLabels(ticks) },
@@ -62,7 +67,7 @@ export function draw(parent: HTMLElement, drawing: Drawing): uPlot {
         ...(ticks && { incrs: ticks }),
       },
     ],
-    hooks: hooks(drawing),
+    hooks: { ...hooks(drawing), draw: [(chart) => drawBands(chart, bands, bars)] },
   };
   return new uPlot(options, data, parent);
 }
@@ -85,11 +90,13 @@ function hooks({ onReady, onCursor, onSelect }: Drawing): uPlot.Hooks.Arrays {
   return { ready: [onReady], setCursor: [moveCursor], setSelect: [select] };
 }
 
-function barSeries({ color }: Plot): uPlot.Series {
-  return { fill: color, width: 0, points: { show: false }, paths: uPlot.paths.bars?.({ size: [0.8, Infinity] }) };
+/** The bars of an estimate are pale. They cannot be translucent, because they overlap. */
+function barSeries({ color, intervals }: Plot, background: string): uPlot.Series {
+  const fill = intervals ? `color-mix(in srgb, ${color} 40%, ${background})` : color;
+  return { fill, width: 0, points: { show: false }, paths: uPlot.paths.bars?.({ size: [0.8, Infinity] }) };
 }
 
-function lineSeries({ color, values }: Plot, isFilled: boolean): uPlot.Series {
+function lineSeries({ color, values, intervals }: Plot, isFilled: boolean): uPlot.Series {
   // A value between two gaps has no line, so it needs a point.
   const isolated = [...values.keys()].filter(
     (at) => values[at] != null && values[at - 1] == null && values[at + 1] == null,
@@ -97,7 +104,8 @@ function lineSeries({ color, values }: Plot, isFilled: boolean): uPlot.Series {
   return {
     stroke: color,
     width: 1.5,
-    fill: isFilled ? `${color}1f` : undefined,
+    dash: intervals && ESTIMATE_DASH_PIXELS.map((length) => length * devicePixelRatio),
+    fill: isFilled && !intervals ? `${color}1f` : undefined,
     points: { show: false, fill: color, filter: () => isolated },
   };
 }

@@ -1,6 +1,6 @@
 // Creates an alert from a chart, or edits one.
 import { useState } from "preact/hooks";
-import { statusOf } from "../../api/http";
+import { statusOf, withoutPreview } from "../../api/http";
 import { hasAlertmanager, putRule } from "../../api/rules";
 import { evaluate } from "../../api/sources";
 import type { Option } from "../../components/controls";
@@ -12,6 +12,7 @@ import { formatDuration } from "../../model/format";
 import { plotsByLabels } from "../../model/plots";
 import { varyingLabels, type Series } from "../../model/series";
 import { LANGUAGES, usesInterval, type Source } from "../../model/source";
+import { extensible } from "../../model/spansets";
 import { MINUTE } from "../../model/time";
 import { closeDialog, type ChartSubject } from "../../state/dialog";
 import { range } from "../../state/range";
@@ -42,7 +43,9 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
   const { language } = draft.source;
   const windowed = (query: string) => (language === "traceql" ? query : withRange(query, draft.window));
   const grid = previewGrid(language, range.value, draft.window);
-  const result = useQuery(evaluate({ language, query: windowed(draft.source.query) }, grid));
+  // A rule has no hints and is exact, so an estimate must not determine the preview or the suggested threshold.
+  const previewed = language === "traceql" ? extensible(draft.source.query) : windowed(draft.source.query);
+  const result = useQuery(withoutPreview(evaluate({ language, query: previewed }, grid)));
   const choices = seriesChoices(draft.source, result.data?.series ?? []);
   const chosen = choices.find(({ query }) => query === seriesQuery);
   const matrix = result.data && chosen ? { ...result.data, series: [chosen.series] } : result.data;

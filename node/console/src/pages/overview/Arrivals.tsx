@@ -49,6 +49,7 @@ function Arrivals({ title, page, volume, toPlots }: ArrivalsProps) {
           ) : (
             <>
               <p class="headline">
+                {result.sampledShare !== undefined && "≈ "}
                 <strong>{formatCount(total)}</strong> {formatRate(currentRate(matrix))} now
               </p>
               <Chart

@@ -133,16 +133,17 @@ function RateChart({ name, color, matrix }: { name: string; color: string; matri
       label={`Rate of ${name}`}
       matrix={matrix}
       height={CHART_PIXELS}
-      toPlots={() => [{ name, color, values }]}
+      toPlots={() => [{ name, color, values, intervals: matrix.series[0]?.intervals }]}
       unit="/s"
     />
   );
 }
 
 function plotsByQuantile(series: Series[]): Plot[] {
-  return series.map(({ labels, values }, index) => ({
+  return series.map(({ labels, values, intervals }, index) => ({
     name: `p${Math.round(Number(labels.p) * 100)}`,
     color: [BLUE, TEAL][index] ?? AMBER,
     values,
+    intervals,
   }));
 }
