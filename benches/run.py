@@ -39,6 +39,7 @@ SUITES = (
     "cluster",
     "aging",
     "scale",
+    "month",
     "steady",
     "idle",
     "build",
