@@ -42,8 +42,15 @@ async fn profiles_name_the_functions_that_use_time_and_memory() {
             (0..20_000).map(|number| (time + number, format!("{:100x}", (time + number).wrapping_pow(3))));
         front.store(&logs("shop", lines), Way::Grpc).await;
     };
+    // A single request takes too little CPU time to be sampled reliably.
+    let keep_writing = async || loop {
+        write().await;
+    };
     until("ingest is in a CPU profile", async || {
-        tokio::join!(expect_function(&front, "profile?seconds=2", "oteld_ingest::"), write()).0
+        tokio::select! {
+            found = expect_function(&front, "profile?seconds=2", "oteld_ingest::") => found,
+            never = keep_writing() => never,
+        }
     })
     .await;
     until("the memtable is in a heap profile", async || {

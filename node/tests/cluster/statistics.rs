@@ -283,12 +283,12 @@ async fn a_cached_result_includes_late_data_that_another_front_acknowledged() {
             .find_map(|line| line.strip_prefix("oteld_query_cache_steps_total{result=\"hit\"} "));
         line.unwrap().parse::<u64>().unwrap()
     };
-    // A hedge changes the replica that serves a query, which invalidates its cached steps.
-    until("both queries hit the cache", async || {
+    // A replica that applies the writes late invalidates their steps once more.
+    until("both queries reuse all of their steps", async || {
         let before = hits().await;
         assert_points(2).await;
         let steps = hits().await - before;
-        if steps == 18 { Ok(()) } else { Err(format!("{steps} steps").into()) }
+        if steps == 2 * 10 { Ok(()) } else { Err(format!("{steps} steps").into()) }
     })
     .await;
     write(4).await;
