@@ -18,7 +18,7 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
     let range = StatisticsRange::around(&context.state, &context.tenant, &requested);
     let (traces, logs) = tokio::try_join!(range.totals(Signal::Traces), range.totals(Signal::Logs))?;
     let time = range.time_unix_nano;
-    let (mut totals, of_logs) = (traces.aggregates, logs.aggregates);
+    let mut totals = traces.aggregates;
     let scanned_minutes = traces.scanned_minutes.max(logs.scanned_minutes);
     let mut warnings = Vec::from_iter(BTreeSet::from_iter([traces.warnings, logs.warnings].concat()));
     let held = [traces.budgets, logs.budgets];
@@ -28,7 +28,7 @@ pub(super) async fn statistics(ApiRequest(context, parameters): ApiRequest<Servi
         if time.contains(&context.now_unix_nano) { context.now_unix_nano + 1 } else { time.end };
     let seconds = (elapsed_end - time.start) as f64 / 1e9;
     let render = move || {
-        totals.merge(of_logs);
+        totals.merge(logs.aggregates);
         totals.fold_rare_names();
         let Summary { mut services, mut dependencies } = Summary::of(&totals);
         warnings.extend(overflow_warnings(&services, parameters.service.as_deref()));

@@ -204,7 +204,7 @@ async fn intervals_have_the_exact_value_in_95_percent_of_the_samples() {
 }
 
 #[test]
-fn only_a_hint_or_a_comparison_allows_an_estimate_and_some_queries_never_do() {
+fn only_hints_and_comparisons_allow_an_estimate() {
     for (text, expected) in [
         ("{} | rate()", SampleHint::Exact),
         ("{} | rate() with (sample=true)", SampleHint::Adaptive),

@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_passes_of_all_partitions_cover_the_range_once_and_split_no_window(
+        fn passes_cover_the_range_once_and_split_no_window(
             (start, len) in (0..Window(30).start_unix_nano(), 1..Window(90).start_unix_nano()),
             sizes in prop::collection::btree_map((0..99_u64).prop_map(Window), 0..100_u64, 0..99),
             count in 1..6_usize,
