@@ -64,7 +64,8 @@ fn time(params: &Params, now: u64) -> Result<Range<u64>, QueryError> {
     Ok(start..end)
 }
 
-/// Parses RFC 3339, or a Unix timestamp in (fractional) seconds or nanoseconds, into nanoseconds.
+/// Parses RFC 3339, or a Unix timestamp in seconds or nanoseconds, into nanoseconds. Fractional seconds are rounded to
+/// microseconds, because an `f64` does not resolve the nanoseconds of a present time.
 fn unix_time(text: &str) -> Result<u64, QueryError> {
     let bad = || QueryError::bad("expected a Unix timestamp or an RFC 3339 time");
     if let Ok(number) = text.parse::<u64>() {
@@ -72,13 +73,17 @@ fn unix_time(text: &str) -> Result<u64, QueryError> {
         return Ok(if number < 1_000_000_000_000 { number.saturating_mul(SECOND) } else { number });
     }
     let Ok(seconds) = text.parse::<f64>() else { return rfc3339(text).map_err(|_| bad()) };
-    if seconds.is_finite() && seconds >= 0.0 { Ok((seconds * SECOND as f64) as u64) } else { Err(bad()) }
+    if !seconds.is_finite() || seconds < 0.0 {
+        return Err(bad());
+    }
+    let micros = (seconds * 1e6).round() as u64;
+    Ok(micros.saturating_mul(1000))
 }
 
 /// Parses a positive duration (`60s`) or number of seconds (`60`) into nanoseconds.
 fn seconds_or_duration(text: &str) -> Result<u64, QueryError> {
     let nanos = match text.parse::<f64>() {
-        Ok(seconds) => seconds * SECOND as f64,
+        Ok(seconds) => (seconds * SECOND as f64).round(),
         Err(_) => parse_duration(text)? as f64,
     };
     if nanos >= 1.0 { Ok(nanos as u64) } else { Err(QueryError::bad("must be positive")) }
@@ -211,4 +216,21 @@ impl From<(u64, f64)> for Sample {
 
 fn as_string<S: Serializer>(number: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn fractional_seconds_are_exact_to_the_microsecond(seconds in 0..4_000_000_000u64, micros in 1..1_000_000u64) {
+            let nanos = |seconds: u64| Some(seconds * SECOND + micros * 1000);
+            prop_assert_eq!(unix_time(&format!("{seconds}.{micros:06}")).ok(), nanos(seconds));
+            let step = seconds % 86_400;
+            prop_assert_eq!(seconds_or_duration(&format!("{step}.{micros:06}")).ok(), nanos(step));
+        }
+    }
 }
