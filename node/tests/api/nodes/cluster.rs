@@ -252,7 +252,10 @@ impl Cluster {
         let query = [("query", query), ("time", &time)];
         let answer =
             self.client.get(format!("http://{address}/loki/api/v1/query")).query(&query).send().await;
-        let answer: serde_json::Value = answer.ok()?.json().await.ok()?;
+        let text = answer.inspect_err(|error| println!("no count: {error:?}")).ok()?.text().await.ok()?;
+        // The output is shown if the test fails.
+        println!("count: {text:.600}");
+        let answer: serde_json::Value = serde_json::from_str(&text).ok()?;
         if answer["warnings"].as_array().is_some_and(|warnings| !warnings.is_empty()) {
             return None;
         }
