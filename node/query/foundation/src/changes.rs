@@ -6,6 +6,7 @@ use std::ops::Range;
 use oteld_columnar::model::Signal;
 use oteld_columnar::model::tombstone::intersection;
 use oteld_columnar::scan::{ScanScope, Watermark};
+use oteld_env::objects::coalesce;
 use serde::{Deserialize, Serialize};
 
 use crate::leaf::Merge;
@@ -101,16 +102,8 @@ pub fn leaf(context: &LeafContext<'_>, request: &ChangesRequest) -> Result<Chang
         hide(None, 0..scan.retention_floor(signal, &tenant));
         let written =
             scan.written_since(signal, &ScanScope { tenant, ..context.scope(time_unix_nano) }, since);
-        let in_range = written.iter().map(|range| intersection(range, time_unix_nano));
-        changes.written.extend(in_range.filter(|range| !range.is_empty()));
+        changes.written.extend(written.iter().map(|range| intersection(range, time_unix_nano)));
     }
-    changes.written.sort_unstable_by_key(|range| range.start);
-    changes.written.dedup_by(|later, earlier| {
-        let adjoin = later.start <= earlier.end;
-        if adjoin {
-            earlier.end = earlier.end.max(later.end);
-        }
-        adjoin
-    });
+    changes.written = coalesce(changes.written, 0);
     Ok(changes)
 }
