@@ -18,7 +18,7 @@ use crate::segment::SegmentInfo;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The times of single rows are read only if those of an append span more than this many seconds.
-const NARROW_SECONDS_MAX: u64 = 2;
+const NARROW_SECONDS_MAX: u64 = 3;
 
 /// A list with this many changes is merged to at most half of that.
 const LIST_CHANGES_MAX: usize = 512;
@@ -42,9 +42,9 @@ impl ShardMask {
 
 #[derive(Clone, Copy, Debug)]
 struct Change {
-    /// The event times, in Unix seconds.
-    first_second: u64,
-    last_second: u64,
+    /// The least and the greatest event time.
+    first_unix_nano: u64,
+    last_unix_nano: u64,
     shards: ShardMask,
     /// The WAL position within this boot.
     sequence: u64,
@@ -54,8 +54,8 @@ struct Change {
 impl Change {
     fn union(self, other: Change) -> Change {
         Change {
-            first_second: self.first_second.min(other.first_second),
-            last_second: self.last_second.max(other.last_second),
+            first_unix_nano: self.first_unix_nano.min(other.first_unix_nano),
+            last_unix_nano: self.last_unix_nano.max(other.last_unix_nano),
             shards: ShardMask(self.shards.0 | other.shards.0),
             sequence: self.sequence.max(other.sequence),
             written_second: self.written_second.max(other.written_second),
@@ -72,9 +72,9 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
-    fn change(self, first_second: u64, last_second: u64, shards: ShardMask) -> Change {
+    fn change(self, first_unix_nano: u64, last_unix_nano: u64, shards: ShardMask) -> Change {
         let written_second = self.now_unix_nano / NANOS_PER_SECOND;
-        Change { first_second, last_second, shards, sequence: self.sequence, written_second }
+        Change { first_unix_nano, last_unix_nano, shards, sequence: self.sequence, written_second }
     }
 }
 
@@ -87,7 +87,7 @@ impl ChangeList {
         let len_max = bound("changes", LIST_CHANGES_MAX);
         let mut tolerance = 1;
         if self.0.len() >= len_max {
-            self.0.sort_unstable_by_key(|change| change.first_second);
+            self.0.sort_unstable_by_key(|change| change.first_unix_nano);
             while self.0.len() > len_max / 2 {
                 self.merge_neighbours(change.written_second, tolerance);
                 tolerance *= 2;
@@ -99,7 +99,7 @@ impl ChangeList {
         self.0.dedup_by(|later, earlier| {
             let union = earlier.union(*later);
             let age = now_second.saturating_sub(union.written_second);
-            let is_short = union.last_second - union.first_second
+            let is_short = (union.last_unix_nano - union.first_unix_nano) / NANOS_PER_SECOND
                 < tolerance.saturating_mul(1 + age / AGE_PER_MERGED_SECOND);
             if is_short {
                 *earlier = union;
@@ -137,9 +137,8 @@ impl ChangeLog {
 
     /// Records a received segment, as a change of every tenant. It must precede its publication.
     pub(crate) fn add_segment(&self, info: &SegmentInfo, commit: Commit) {
-        let [first, last] =
-            [info.min_time_unix_nano, info.max_time_unix_nano].map(|time| time / NANOS_PER_SECOND);
-        let change = commit.change(first, last, ShardMask::of(info.shards.iter().copied()));
+        let shards = ShardMask::of(info.shards.iter().copied());
+        let change = commit.change(info.min_time_unix_nano, info.max_time_unix_nano, shards);
         self.0.lock().of_everyone.entry(info.signal).or_default().push(change);
     }
 
@@ -157,8 +156,7 @@ impl ChangeLog {
         let own = lists.of_tenants.get(&(signal, tenant.clone()));
         let changes = own.into_iter().chain(lists.of_everyone.get(&signal)).flat_map(|list| &list.0);
         let newer = changes.filter(|change| change.sequence > sequence && change.shards.0 & mask.0 != 0);
-        let nanos = |second: u64| second.saturating_mul(NANOS_PER_SECOND);
-        newer.map(|change| nanos(change.first_second)..nanos(change.last_second + 1)).collect()
+        newer.map(|change| change.first_unix_nano..change.last_unix_nano.saturating_add(1)).collect()
     }
 }
 
@@ -182,15 +180,19 @@ impl Lists {
 fn changes_of(batch: &Batch, parts: &[usize], commit: Commit) -> Vec<Change> {
     let headers = || parts.iter().map(|part| &batch.parts()[*part]).filter(|header| !header.rows.is_empty());
     let shards = ShardMask::of(headers().map(|header| header.shard));
-    let Some(first) = headers().map(|header| header.min_time_unix_nano / NANOS_PER_SECOND).min() else {
+    let Some(first) = headers().map(|header| header.min_time_unix_nano).min() else {
         return Vec::new();
     };
-    let last = headers().map(|header| header.max_time_unix_nano / NANOS_PER_SECOND).fold(first, u64::max);
+    let last = headers().map(|header| header.max_time_unix_nano).fold(first, u64::max);
     // Queries report a corrupt batch.
-    match (last - first > NARROW_SECONDS_MAX).then(|| distinct_seconds(batch, parts)) {
+    match (last - first > NARROW_SECONDS_MAX * NANOS_PER_SECOND).then(|| distinct_seconds(batch, parts)) {
         Some(Ok(seconds)) => {
             let runs = seconds.chunk_by(|earlier, later| later - earlier <= NARROW_SECONDS_MAX);
-            runs.map(|run| commit.change(run[0], run[run.len() - 1], shards)).collect()
+            let change = |run: &[u64]| {
+                let end = (run[run.len() - 1] * NANOS_PER_SECOND).saturating_add(NANOS_PER_SECOND - 1);
+                commit.change((run[0] * NANOS_PER_SECOND).clamp(first, last), end.clamp(first, last), shards)
+            };
+            runs.map(change).collect()
         }
         _ => vec![commit.change(first, last, shards)],
     }
@@ -215,12 +217,12 @@ mod tests {
 
     fn change(second: u64, shard: u32, sequence: u64, written_second: u64) -> Change {
         let commit = Commit { sequence, now_unix_nano: written_second * NANOS_PER_SECOND };
-        commit.change(second, second, ShardMask::of([Shard(shard)]))
+        commit.change(second * NANOS_PER_SECOND, second * NANOS_PER_SECOND, ShardMask::of([Shard(shard)]))
     }
 
     fn since(log: &ChangeLog, sequence: u64, tenant: &Tenant, shard: u32) -> Vec<Range<u64>> {
         let ranges = log.since(sequence, Signal::Logs, tenant, &[Shard(shard)].into()).into_iter();
-        ranges.map(|range| range.start / NANOS_PER_SECOND..range.end / NANOS_PER_SECOND).collect()
+        ranges.map(|range| range.start / NANOS_PER_SECOND..range.end.div_ceil(NANOS_PER_SECOND)).collect()
     }
 
     proptest! {
