@@ -57,6 +57,11 @@ impl DataVersion {
 }
 
 impl Changes {
+    /// Returns the changes of data that is still at `version`.
+    pub fn none_since(version: DataVersion) -> Self {
+        Changes { written: Vec::new(), version }
+    }
+
     /// Yields the event times, in Unix nanoseconds, at which the rows may differ from those of `earlier`. That must be the
     /// version whose watermarks the request had.
     pub fn since<'a>(&'a self, earlier: &'a DataVersion) -> impl Iterator<Item = Range<u64>> + 'a {

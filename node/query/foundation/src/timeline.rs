@@ -42,4 +42,6 @@ pub struct RangeQuery {
     /// The event times that the query reads, in Unix nanoseconds. No step reads further back or ahead,
     /// relative to its own time, than the first and the last one do according to this range.
     pub time_unix_nano: Range<u64>,
+    /// If set, the query reads no rows from this time on, although `time_unix_nano` may include them.
+    pub horizon_unix_nano: Option<u64>,
 }

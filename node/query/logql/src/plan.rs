@@ -66,7 +66,13 @@ impl Plan {
             end_ms: (steps.end_unix_nano / NANOS_PER_MS) as i64,
             step_ms: whole_ms(steps.step_nanos)?,
         };
-        Some(RangeQuery { signal: Signal::Logs, text: text.to_owned(), steps, time_unix_nano })
+        Some(RangeQuery {
+            signal: Signal::Logs,
+            text: text.to_owned(),
+            steps,
+            time_unix_nano,
+            horizon_unix_nano: None,
+        })
     }
 
     /// Returns the plan of a metric query for only some of its `steps`.

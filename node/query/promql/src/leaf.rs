@@ -94,8 +94,12 @@ pub(crate) fn check_limit(what: &str, used: usize, limit: usize) -> Result<(), Q
 
 /// Converts the time range `(start_ms, end_ms]` to Unix nanoseconds.
 pub(crate) fn event_times(start_ms: i64, end_ms: i64) -> Range<u64> {
-    let nanos = |ms: i64| u64::try_from(ms.saturating_add(1)).unwrap_or(0).saturating_mul(1_000_000);
-    nanos(start_ms)..nanos(end_ms)
+    nanos_after(start_ms)..nanos_after(end_ms)
+}
+
+/// Returns the first Unix nanosecond after a millisecond.
+pub(crate) fn nanos_after(time_ms: i64) -> u64 {
+    u64::try_from(time_ms.saturating_add(1)).unwrap_or(0).saturating_mul(1_000_000)
 }
 
 /// Builds the scan scope for the time range `(start_ms, end_ms]`.
@@ -469,7 +473,10 @@ fn select_raw(
         PointProjection::Values
     };
     let range = &scope.time_unix_nano;
-    let scanned = ScanScope { time_unix_nano: with_margin(range), ..scope.clone() };
+    let mut scanned = ScanScope { time_unix_nano: with_margin(range), ..scope.clone() };
+    if let Some(horizon_ms) = selected.selector.horizon_ms {
+        scanned.time_unix_nano.end = nanos_after(horizon_ms).clamp(range.end, scanned.time_unix_nano.end);
+    }
     let scan = selected.context.scan;
     let mut reader = RawReader {
         range,

@@ -133,6 +133,9 @@ pub struct Selector {
     /// What the first round has shown about the senders. While this is `None`, leaves take a census.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conclusions: Option<Conclusions>,
+    /// If set, the margin after the windows ends at this time, inclusive ([`Plan::horizon_ms`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub horizon_ms: Option<i64>,
 }
 
 impl Selector {

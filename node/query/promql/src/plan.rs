@@ -9,12 +9,15 @@ use oteld_query_foundation::{Limits, QueryError};
 
 use super::ast::{Kind, Node, Range, Shift};
 use super::labels::{Labels, MatchOp, Matcher, Matchers};
-use super::leaf::event_times;
+use super::leaf::{event_times, nanos_after};
 use super::model::with_margin;
 use super::{SamplesRequest, Selector, Totals, Windows, planner, syntax};
 
 /// Default lookback delta of instant selectors; the same as in Prometheus.
 pub const LOOKBACK_MS: i64 = 5 * 60 * 1000;
+
+/// The horizon of range queries advances in steps of this length.
+const HORIZON_STEP_MS: i64 = 15_000;
 
 /// Maximum absolute timestamp or duration, chosen so that adding a few of them cannot overflow.
 const TIME_MS_MAX: i64 = i64::MAX / 16;
@@ -69,6 +72,23 @@ impl Plan {
         self.selectors.iter().map(Selector::all_matchers).collect()
     }
 
+    /// Returns the last time whose points a dashboard's query should read at `now_ms`: its end, or the last multiple of 15 s if
+    /// that is later. Both are in Unix milliseconds.
+    ///
+    /// Points after the end matter only as the context of earlier ones. If each of them counted as soon as it
+    /// arrived, no refresh could reuse the last steps of the previous one.
+    pub fn horizon_ms(&self, now_ms: i64) -> i64 {
+        let ends_ms = self.selectors.iter().map(|selector| selector.windows.last_ms);
+        ends_ms.fold(now_ms - now_ms.rem_euclid(HORIZON_STEP_MS), i64::max)
+    }
+
+    /// Returns a plan that reads no points after the [`Plan::horizon_ms`] of this query, or of one that has all its steps.
+    #[must_use]
+    pub fn with_horizon(mut self, horizon_ms: i64) -> Plan {
+        self.selectors.iter_mut().for_each(|selector| selector.horizon_ms = Some(horizon_ms));
+        self
+    }
+
     /// Describes a range query with the expression `text` to the result cache. Returns `None` if it reads no samples, or
     /// if its steps depend on its range, as with `@ end()`, `range()` and the thinned samples of `target_info`.
     pub fn range_query(&self, text: &str) -> Option<RangeQuery> {
@@ -84,7 +104,14 @@ impl Plan {
         let slack_ms = self.subquery_steps_ms;
         let time_unix_nano =
             with_margin(&event_times(start_ms.saturating_sub(slack_ms), end_ms.saturating_add(slack_ms)));
-        Some(RangeQuery { signal: Signal::Metrics, text, steps: self.timeline, time_unix_nano })
+        let horizon_unix_nano = self.selectors[0].horizon_ms.map(nanos_after);
+        Some(RangeQuery {
+            signal: Signal::Metrics,
+            text,
+            steps: self.timeline,
+            time_unix_nano,
+            horizon_unix_nano,
+        })
     }
 
     /// Plans an instant query at `time_ms` with the lookback delta `lookback_ms`.

@@ -302,6 +302,7 @@ impl Planner<'_> {
             rollups: Vec::new(),
             totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_changes)),
             conclusions: None,
+            horizon_ms: None,
         }))
     }
 

@@ -240,6 +240,7 @@ async fn selections_equal_the_model() {
             is_for_info: false,
             ends_old_versions: false,
             conclusions: None,
+            horizon_ms: None,
             is_counter: false,
             deferred: Vec::new(),
             aggregation: None,

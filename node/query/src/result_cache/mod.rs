@@ -56,9 +56,16 @@ impl Key {
     }
 }
 
+/// Orders the arrivals of queries and their requests for changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Ticket(u64);
+
 struct Entry {
     steps: Timeline,
+    horizon_unix_nano: Option<u64>,
     version: DataVersion,
+    /// Precedes the request that read `version`.
+    requested: Ticket,
     /// A `Vec` of the signal's [`CachedSeries`].
     series: Box<dyn Any + Send + Sync>,
     infos: BTreeSet<String>,
@@ -70,6 +77,7 @@ pub struct ResultCache {
     entries: ByteCache<Key, Entry>,
     /// For each key that a query is evaluating, a channel that closes when it has finished.
     running: Mutex<HashMap<Key, watch::Receiver<()>>>,
+    next_ticket: AtomicU64,
     is_enabled: bool,
     reused_steps: AtomicU64,
     evaluated_steps: AtomicU64,
@@ -89,6 +97,7 @@ impl ResultCache {
         ResultCache {
             entries: ByteCache::new(bytes_max),
             running: Mutex::default(),
+            next_ticket: AtomicU64::default(),
             is_enabled: bytes_max > 0,
             reused_steps: AtomicU64::default(),
             evaluated_steps: AtomicU64::default(),
@@ -116,18 +125,37 @@ impl ResultCache {
         })
     }
 
-    /// Finds the entry of a query that the cache [accepts](Self::accepts). If an equal query is running, first waits for its
-    /// result. It waits only once, so queries that fail or cannot be stored do not run one after the other.
+    /// Finds the entry of a query that the cache [accepts](Self::accepts).
+    ///
+    /// If an equal query is running, first waits for it. Its result may lack a write that was acknowledged before this call.
+    /// One of the queries that waited then refreshes it, and the others take that result as it is (PROTOCOL, C4).
     pub async fn lookup(self: &Arc<Self>, tenant: &Tenant, query: RangeQuery) -> Lookup {
         let key = Key::of(tenant, &query);
-        let finished = match self.begin(&key) {
-            Ok(finished) => Some(finished),
-            Err(mut other) => {
-                let _ = other.changed().await;
-                self.begin(&key).ok()
+        let arrived = self.ticket();
+        let mut entry = self.entries.get(&key);
+        let mut may_wait = true;
+        let finished = loop {
+            if entry.as_ref().is_some_and(|entry| entry.requested > arrived) {
+                break None;
             }
+            let mut other = match self.begin(&key) {
+                Ok(finished) => break Some(finished),
+                Err(other) if may_wait => other,
+                Err(_) => break None,
+            };
+            let _ = other.changed().await;
+            let earlier = entry.map(|entry| entry.requested);
+            entry = self.entries.get(&key);
+            // Queries that fail or cannot be stored must not run one after the other.
+            may_wait = entry.as_ref().map(|entry| entry.requested) > earlier;
         };
-        Lookup { entry: self.entries.get(&key), cache: self.clone(), key, query, finished }
+        let shared = entry.as_ref().map(|entry| entry.requested).filter(|requested| *requested > arrived);
+        let requested = shared.unwrap_or_else(|| self.ticket());
+        Lookup { cache: self.clone(), key, query, entry, requested, finished }
+    }
+
+    fn ticket(&self) -> Ticket {
+        Ticket(self.next_ticket.fetch_add(1, Ordering::SeqCst))
     }
 
     /// Registers a running query. Fails with the channel of another one if there is one.
@@ -148,6 +176,8 @@ pub struct Lookup {
     key: Key,
     query: RangeQuery,
     entry: Option<Arc<Entry>>,
+    /// That of `entry` if the query shares its version.
+    requested: Ticket,
     /// Set if equal queries wait for this one.
     finished: Option<watch::Sender<()>>,
 }
@@ -161,6 +191,12 @@ impl Drop for Lookup {
 }
 
 impl Lookup {
+    /// Returns the changes if they need no request, because the entry's version was read after this query had arrived.
+    pub fn known_changes(&self) -> Option<Changes> {
+        let shared = self.entry.as_ref().filter(|entry| entry.requested == self.requested)?;
+        Some(Changes::none_since(shared.version.clone()))
+    }
+
     pub fn changes_request(&self) -> ChangesRequest {
         ChangesRequest {
             signal: self.query.signal,
@@ -169,17 +205,30 @@ impl Lookup {
         }
     }
 
-    /// Determines the steps to evaluate. `changes` must be the complete reply to [`Lookup::changes_request`].
+    /// Determines the steps to evaluate. `changes` must be the [known](Self::known_changes) ones, or the complete reply to
+    /// [`Lookup::changes_request`].
     pub fn validate(self, changes: Changes) -> Refresh {
         let count = self.query.steps.steps();
         let stale = match &self.entry {
-            Some(entry) => stale_steps::find(&self.query, &entry.steps, changes.since(&entry.version)),
+            Some(entry) => stale_steps::find(&self.query, &entry.steps, self.changed_times(entry, &changes)),
             None => Vec::from_iter(std::iter::once(0..count)),
         };
         let evaluated: usize = stale.iter().map(Range::len).sum();
         self.cache.reused_steps.fetch_add((count - evaluated) as u64, Ordering::Relaxed);
         self.cache.evaluated_steps.fetch_add(evaluated as u64, Ordering::Relaxed);
         Refresh { lookup: self, version: changes.version, is_whole: evaluated == count, stale }
+    }
+
+    /// Yields the event times at which this query reads other rows than that of `entry` did.
+    fn changed_times<'a>(
+        &self,
+        entry: &'a Entry,
+        changes: &'a Changes,
+    ) -> impl Iterator<Item = Range<u64>> + 'a {
+        let [earlier, current] =
+            [entry.horizon_unix_nano, self.query.horizon_unix_nano].map(|time| time.unwrap_or(u64::MAX));
+        let written = changes.since(&entry.version).map(move |times| times.start..times.end.min(current));
+        written.chain(std::iter::once(earlier.min(current)..earlier.max(current)))
     }
 }
 
@@ -264,7 +313,14 @@ impl Refresh {
         let mut copying = budget.reservation();
         if !has_warnings && copying.add(bytes).is_ok() {
             let bytes = bytes + lookup.key.text.len() + version.heap_bytes();
-            let entry = Entry { steps, version, series: Box::new(series.clone()), infos: infos.clone() };
+            let entry = Entry {
+                steps,
+                horizon_unix_nano: lookup.query.horizon_unix_nano,
+                version,
+                requested: lookup.requested,
+                series: Box::new(series.clone()),
+                infos: infos.clone(),
+            };
             lookup.cache.entries.insert(lookup.key.clone(), Arc::new(entry), bytes);
         }
         Ok(series)

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use oteld_env::objects::coalesce;
 use oteld_query_foundation::timeline::{RangeQuery, Timeline};
 
 use super::NANOS_PER_MS;
@@ -38,11 +39,11 @@ pub(super) fn find(
     cached: &Timeline,
     changed: impl Iterator<Item = Range<u64>>,
 ) -> Vec<Range<usize>> {
-    let count = query.steps.steps();
+    let count = query.steps.steps() as u64;
     let step = nanos(query.steps.step_ms);
     let steps_before = |time: i128| {
         let distance = time - nanos(query.steps.start_ms);
-        (distance + step - 1).div_euclid(step).clamp(0, count as i128) as usize
+        (distance + step - 1).div_euclid(step).clamp(0, count.into()) as u64
     };
     let reach = Reach::of(query);
     let readers = |times: Range<u64>| {
@@ -52,29 +53,16 @@ pub(super) fn find(
     let mut runs = Vec::from_iter(changed.filter(|times| !times.is_empty()).map(readers));
     runs.push(0..steps_before(nanos(cached.start_ms)));
     runs.push(steps_before(nanos(cached.end_ms) + 1)..count);
-    runs.retain(|run| !run.is_empty());
-    runs.sort_unstable_by_key(|run| run.start);
 
     // Runs that are closer than this would read the same rows.
-    let overlap = ((reach.end - reach.start - 1) / step).clamp(0, count as i128) as usize;
-    join_close(&mut runs, overlap);
+    let overlap = ((reach.end - reach.start - 1) / step).clamp(0, count.into()) as u64;
+    runs = coalesce(runs, overlap);
     if runs.len() > RUNS_MAX {
         let mut gaps = Vec::from_iter(runs.windows(2).map(|pair| pair[1].start - pair[0].end));
         gaps.sort_unstable();
-        join_close(&mut runs, gaps[gaps.len() - RUNS_MAX]);
+        runs = coalesce(runs, gaps[gaps.len() - RUNS_MAX]);
     }
-    runs
-}
-
-/// Joins the runs that have at most `gap_max` steps between them. They must be sorted by their starts.
-fn join_close(runs: &mut Vec<Range<usize>>, gap_max: usize) {
-    runs.dedup_by(|later, earlier| {
-        let is_close = later.start <= earlier.end + gap_max;
-        if is_close {
-            earlier.end = earlier.end.max(later.end);
-        }
-        is_close
-    });
+    runs.into_iter().map(|run| run.start as usize..run.end as usize).collect()
 }
 
 #[cfg(test)]
@@ -88,7 +76,13 @@ mod tests {
     fn query(steps: Timeline, before_ms: i64, after_ms: i64) -> RangeQuery {
         let [start, end] = [steps.start_ms - before_ms, steps.at(steps.steps() - 1) + after_ms];
         let time_unix_nano = nanos(start) as u64..nanos(end) as u64;
-        RangeQuery { signal: Signal::Logs, text: String::new(), steps, time_unix_nano }
+        RangeQuery {
+            signal: Signal::Logs,
+            text: String::new(),
+            steps,
+            time_unix_nano,
+            horizon_unix_nano: None,
+        }
     }
 
     proptest! {

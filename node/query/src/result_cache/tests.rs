@@ -4,6 +4,7 @@
 mod replicas;
 
 use std::fmt::Debug;
+use std::pin::pin;
 use std::time::Duration;
 
 use oteld_columnar::scan::DeletionMatcher;
@@ -56,7 +57,11 @@ fn steps(first_minute: i64, last_minute: i64) -> Timeline {
 }
 
 fn promql_query(text: &str, steps: Timeline) -> Option<RangeQuery> {
-    Plan::range(text, steps, LOOKBACK_MS, &Limits::default()).unwrap().range_query(text)
+    promql_plan(text, steps).range_query(text)
+}
+
+fn promql_plan(text: &str, steps: Timeline) -> Plan {
+    Plan::range(text, steps, LOOKBACK_MS, &Limits::default()).unwrap()
 }
 
 fn logql_plan(text: &str, steps: Timeline) -> logql::Plan {
@@ -83,8 +88,9 @@ struct Front<'a> {
 impl Front<'_> {
     async fn refresh(&self, query: RangeQuery) -> Refresh {
         let lookup = self.cache.lookup(&Tenant::default(), query).await;
-        let changes = self.reader.run(lookup.changes_request());
-        lookup.validate(oteld_query_foundation::Merge::merge_all(changes))
+        let request = || oteld_query_foundation::Merge::merge_all(self.reader.run(lookup.changes_request()));
+        let changes = lookup.known_changes().unwrap_or_else(request);
+        lookup.validate(changes)
     }
 
     async fn cached<S: CachedSeries>(
@@ -95,16 +101,15 @@ impl Front<'_> {
         complete(self.refresh(query).await, evaluate, false)
     }
 
-    fn promql(&self, text: &str, steps: Timeline) -> QueryOutput {
+    fn promql(&self, plan: Plan) -> QueryOutput {
         let limits = Limits::default();
-        let mut execution = Execution::new(Plan::range(text, steps, LOOKBACK_MS, &limits).unwrap());
+        let mut execution = Execution::new(plan);
         let replies = self.reader.run(execution.request().unwrap());
         execution.advance(replies, &limits, &ScanBudget::unlimited()).unwrap().unwrap()
     }
 
-    fn matrix(&self, text: &str, steps: Timeline) -> Vec<MatrixSeries> {
-        let QueryOutput { data: Data::Matrix(series), is_range_dependent: false, .. } =
-            self.promql(text, steps)
+    fn matrix(&self, plan: Plan) -> Vec<MatrixSeries> {
+        let QueryOutput { data: Data::Matrix(series), is_range_dependent: false, .. } = self.promql(plan)
         else {
             unreachable!()
         };
@@ -127,12 +132,20 @@ impl Front<'_> {
         execution
     }
 
+    /// Asserts that a PromQL query has the same result with and without the cache at the time `now_ms`. Returns it.
+    async fn compare_promql(&self, text: &str, steps: Timeline, now_ms: i64) -> Vec<MatrixSeries> {
+        let horizon_ms = promql_plan(text, steps).horizon_ms(now_ms);
+        let plan = |steps| promql_plan(text, steps).with_horizon(horizon_ms);
+        let cached =
+            self.cached(plan(steps).range_query(text).unwrap(), |steps| self.matrix(plan(steps))).await;
+        assert_same(&cached, &self.matrix(plan(steps)), text);
+        cached
+    }
+
     /// Asserts that every query has the same result with and without the cache.
-    async fn compare(&self, steps: Timeline) {
+    async fn compare(&self, steps: Timeline, now_ms: i64) {
         for text in PROMQL {
-            let cached =
-                self.cached(promql_query(text, steps).unwrap(), |steps| self.matrix(text, steps)).await;
-            assert_same(&cached, &self.matrix(text, steps), text);
+            self.compare_promql(text, steps, now_ms).await;
         }
         for text in LOGQL {
             let plan = logql_plan(text, steps);
@@ -220,7 +233,8 @@ async fn cached_results_equal_fresh_ones_on_any_replica() {
             }
             let back = pick(random, &[0, 0, 0, 0, 100]);
             let front = Front { cache, reader: replicas.reader().await };
-            front.compare(steps(now - 720 - back, now - back + pick(random, &[0, 2]))).await;
+            let clock = steps(now + pick(random, &[-9, -1, 0, 0, 3]), 0).start_ms;
+            front.compare(steps(now - 720 - back, now - back + pick(random, &[-5, 0, 2])), clock).await;
         }
         let CacheUsage { reused_steps, evaluated_steps, .. } = cache.usage();
         assert!(reused_steps > evaluated_steps, "{reused_steps} reused, {evaluated_steps} evaluated");
@@ -260,6 +274,24 @@ async fn only_the_steps_whose_rows_changed_are_evaluated_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn points_after_the_last_step_invalidate_it_when_the_horizon_moves() {
+    let cache = &cache();
+    let mut replicas = Replicas::new(0).await;
+    let evaluated = async |replicas: &mut Replicas, minutes: Range<i64>, now_minute: i64| {
+        replicas.write("a", minutes, 3).await;
+        replicas.synchronize().await;
+        let before = cache.usage().evaluated_steps;
+        let front = Front { cache, reader: replicas.reader().await };
+        front.compare_promql("level", steps(100, 600), steps(now_minute, 0).start_ms).await;
+        cache.usage().evaluated_steps - before
+    };
+    assert_eq!(evaluated(&mut replicas, 1..600, 600).await, 101);
+    assert_eq!(evaluated(&mut replicas, 601..603, 600).await, 0);
+    assert_eq!(evaluated(&mut replicas, 604..605, 603).await, 2, "the first write is now read");
+    assert_eq!(evaluated(&mut replicas, 603..604, 603).await, 1, "the horizon is inclusive");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn equal_queries_share_an_evaluation() {
     let mut replicas = Replicas::new(0).await;
     replicas.write("a", 1..600, 3).await;
@@ -267,16 +299,66 @@ async fn equal_queries_share_an_evaluation() {
     let query = || promql_query("level", steps(100, 600)).unwrap();
     for is_cancelled in [true, false] {
         let first = front.refresh(query()).await;
-        let mut second = std::pin::pin!(front.refresh(query()));
-        assert!(tokio::time::timeout(Duration::ZERO, &mut second).await.is_err(), "it waits for the first");
+        let mut second = pin!(front.refresh(query()));
+        assert!(is_waiting(&mut second).await, "it waits for the first");
         if is_cancelled {
             drop(first);
         } else {
-            complete(first, |steps| front.matrix("level", steps), false);
+            complete(first, |steps| front.matrix(promql_plan("level", steps)), false);
         }
         assert_eq!(second.await.stale_steps().len(), usize::from(is_cancelled));
     }
     assert!(front.cache.running.lock().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_queries_share_a_refresh_that_began_after_their_arrival() {
+    let mut replicas = Replicas::new(0).await;
+    let cache = cache();
+    let steps = steps(100, 600);
+    let query = || promql_query("level", steps).unwrap();
+    let tenant = Tenant::default();
+    replicas.write("a", 1..600, 3).await;
+    let early = Front { cache: &cache, reader: replicas.reader().await };
+    let first = early.refresh(query()).await;
+
+    // The running query lacks this write, and two more queries arrive after it.
+    replicas.write("b", 1..600, 3).await;
+    let front = Front { cache: &cache, reader: replicas.reader().await };
+    let mut second = pin!(front.refresh(query()));
+    let mut third = pin!(cache.lookup(&tenant, query()));
+    assert!(is_waiting(&mut second).await && is_waiting(&mut third).await);
+    complete(first, |steps| early.matrix(promql_plan("level", steps)), false);
+    let second = second.await;
+    assert!(is_waiting(&mut third).await, "it waits for the second");
+
+    // A query that arrives now may have been preceded by another write.
+    let mut fourth = pin!(cache.lookup(&tenant, query()));
+    assert!(is_waiting(&mut fourth).await);
+    let expected = complete(second, |steps| front.matrix(promql_plan("level", steps)), false);
+    assert_eq!(expected, front.matrix(promql_plan("level", steps)));
+    let third = third.await;
+    let changes = third.known_changes().unwrap();
+    assert_eq!(complete::<MatrixSeries>(third.validate(changes), |_| unreachable!(), false), expected);
+    assert_eq!(fourth.await.known_changes(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_that_store_nothing_do_not_run_in_turn() {
+    let cache = cache();
+    let tenant = Tenant::default();
+    let lookup = || cache.lookup(&tenant, promql_query("level", steps(100, 600)).unwrap());
+    let first = lookup().await;
+    let mut second = pin!(lookup());
+    let mut third = pin!(lookup());
+    assert!(is_waiting(&mut second).await && is_waiting(&mut third).await);
+    drop(first);
+    let _running = second.await;
+    assert!(!is_waiting(&mut third).await);
+}
+
+async fn is_waiting(future: &mut (impl Future + Unpin)) -> bool {
+    tokio::time::timeout(Duration::ZERO, future).await.is_err()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -302,7 +384,7 @@ async fn queries_whose_steps_depend_on_their_range_are_recognized() {
         "rate(events_total[5m])",
         "sum(last_over_time(events_total[5m]))",
     ] {
-        assert!(front.promql(text, steps).is_range_dependent, "{text}");
+        assert!(front.promql(promql_plan(text, steps)).is_range_dependent, "{text}");
     }
     for text in [
         "{} >> {} | rate()",

@@ -211,7 +211,8 @@ impl MetricsExecution {
         };
         let text = format!("{:?} {:?} {}", state.aggregations, state.expression, self.exemplars_max > 0);
         let time = self.intervals.time_unix_nano();
-        Some(RangeQuery { signal: Signal::Traces, text, steps, time_unix_nano: time.start + 1..time.end })
+        let time_unix_nano = time.start + 1..time.end;
+        Some(RangeQuery { signal: Signal::Traces, text, steps, time_unix_nano, horizon_unix_nano: None })
     }
 
     /// Returns a new execution for the intervals that end at `steps`.

@@ -56,6 +56,9 @@ pub(crate) async fn execute_cached<T: Send + 'static>(
     whole: Plan,
     respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Copy + Send + 'static,
 ) -> Result<T, QueryError> {
+    // A query that bypasses the cache has the horizon too, and so the same result.
+    let horizon_ms = whole.horizon_ms((state.env.clock.now_unix_nanos() / 1_000_000) as i64);
+    let whole = if query.is_instant { whole } else { whole.with_horizon(horizon_ms) };
     // The changes do not include the rollups of expired points.
     let cacheable = whole.range_query(&query.text).filter(|query| {
         !state.leaf_client.rollup_policy(tenant).may_read_expired(query.time_unix_nano.start)
@@ -69,7 +72,11 @@ pub(crate) async fn execute_cached<T: Send + 'static>(
         let planned = (!refresh.is_whole()).then(|| plan(state, Query { steps, ..query.clone() }));
         let whole = &whole;
         async move {
-            let plan = if let Some(planned) = planned { planned.await? } else { whole.clone() };
+            let plan = if let Some(planned) = planned {
+                planned.await?.with_horizon(horizon_ms)
+            } else {
+                whole.clone()
+            };
             let keep = |output, budget| {
                 Ok(QueryOutcome { budget, ..QueryOutcome::<()>::default() }.map(|()| output))
             };

@@ -37,6 +37,9 @@ pub(super) async fn refresh(
         return Ok(None);
     };
     let lookup = state.results.lookup(tenant, query).await;
+    if let Some(changes) = lookup.known_changes() {
+        return Ok(Some(lookup.validate(changes)));
+    }
     let options = LeafOptions { timeout_ms: Some(CHANGES_TIMEOUT_MS), ..LeafOptions::default() };
     match without_warnings(run(state, tenant, lookup.changes_request(), options)).await {
         Ok(changes) if changes.incomplete.is_empty() => {

@@ -9,7 +9,8 @@
 //! 3. The evaluator turns [`deltas`] into running totals.
 //!
 //! A decision about a point depends only on the points within [`MARGIN_NANOS`] of it, and every scan reads that margin
-//! around its range. An instant query therefore has the value of that step of a range query.
+//! around its range. An instant query therefore has the value of that step of a range query. Only the points of the last
+//! 15 s can be [beyond the horizon](crate::Plan::horizon_ms) of a range query.
 
 pub(crate) mod writers;
 mod neighbours;

@@ -2,9 +2,10 @@
 
 use oteld_columnar::model::remote_write::HaReplica;
 use oteld_columnar::model::*;
+use oteld_promql::{LOOKBACK_MS, Plan, Timeline};
 use proptest::prelude::*;
 
-use super::world::{COUNTER, GAUGE, World};
+use super::world::{COUNTER, GAUGE, START, World, show};
 
 const CUMULATIVE: Temporality = Temporality::Cumulative;
 
@@ -227,4 +228,26 @@ fn replicas_that_disagree_at_a_failover_get_a_warning() {
         let warnings = world.instant("rate(m_total[15m])", 1200.0).unwrap().warnings;
         assert_eq!(!warnings.is_empty(), warns, "case {index}: {warnings:?}");
     }
+}
+
+#[test]
+fn points_after_a_range_are_its_context_up_to_the_horizon() {
+    // The last point shows that the first writer has not ended, but runs beside the second.
+    let points =
+        [(0.0, 10.0), (0.0, 20.0), (0.0, 30.0), (35.0, 40.0), (35.0, 50.0), (35.0, 60.0), (0.0, 75.0)];
+    let query = |point_count: usize, now_seconds: i64| {
+        let counted =
+            |(start, seconds): &(f64, f64)| point(COUNTER, *start, *seconds, (seconds - start) as u64);
+        let mut world = World::default();
+        world.add("m", "", COUNTER, &[], points[..point_count].iter().map(counted).collect());
+        let steps = Timeline { start_ms: START * 1000, end_ms: (START + 60) * 1000, step_ms: 10_000 };
+        let plan = Plan::range("sum(m_total)", steps, LOOKBACK_MS, &world.limits).unwrap();
+        let horizon_ms = plan.horizon_ms((START + now_seconds) * 1000);
+        show(&world.execute(plan.with_horizon(horizon_ms)).unwrap().0)
+    };
+    let one_writer = "{} 10@10 20@20 30@30 5@40 15@50 25@60";
+    assert_eq!(query(6, 1000), one_writer);
+    assert_eq!(query(7, 0), one_writer, "a clock that is behind hides no point of the range");
+    assert_eq!(query(7, 84), one_writer);
+    assert_eq!(query(7, 85), "{} 10@10 20@20 30@30 35@40 45@50 55@60");
 }
