@@ -5,13 +5,12 @@
     benches/run.py dashboards --cpus 1 --signal logs --oteld new=target/release/oteld --victoria-logs BINARY
 
 A server first gets a history of a week, whose last minutes are at the full rate. Then requests of 100 items arrive on
-schedule, and one in a hundred is up to ten minutes late. The first measurement has no viewers. In the others, each
-viewer requests all panels of one period at once, every five seconds. The first refresh is not measured.
+schedule, and one in a hundred is up to ten minutes late. The first and the last measurement have no viewers. In the
+others, each viewer requests all panels of one period at once, every five seconds. The first refresh is not measured.
 
-The CPU of a query is the server's CPU while any refresh is running, less what it uses in as much time without
-viewers. It thus omits the early flushes that queries cause, which the number of cores includes. A write's latency
-counts from the time at which it was due. A peer gets only its own signal: compare it with --signal. Fails if
-a request fails, or if a panel of oteld differs from its result without the result cache.
+The CPU of a query is what the servers use beyond their mean without viewers, including the flushes that queries cause.
+A write's latency counts from the time at which it was due. A peer gets only its own signal: compare it with --signal.
+Fails if a request fails, or if a panel of oteld differs from its result without the result cache.
 """
 
 import concurrent.futures
@@ -19,6 +18,8 @@ import http.client
 import itertools
 import json
 import math
+import multiprocessing
+import os
 import queue
 import statistics
 import sys
@@ -43,6 +44,7 @@ LATE_SHARE = 0.01
 LATE_SECONDS_MAX = 600
 REFRESH_SECONDS = 5
 SENDERS = 16
+VIEWER_NICE = 10
 NANOS = 10**9
 
 
@@ -95,26 +97,44 @@ def load_history(server, traffic, signals, options):
         server.settle(quiet_seconds)
 
 
+class Write(typing.NamedTuple):
+    due: float
+    ms: float
+
+
 class Writers:
-    """Sends current items on schedule until the block ends."""
+    """Sends current items on schedule until the block ends. Only then are `writes` and `problems` set.
+
+    They have a process of their own, because Python's global lock would add the viewers' work to their latencies.
+    """
 
     def __init__(self, server, traffic, signals, options):
         self.server, self.traffic, self.signals, self.options = server, traffic, signals, options
-        self.latencies_ms = []
+        self.writes = []
         self.problems = set()
         self.due = queue.SimpleQueue()
-        self.stop = threading.Event()
-        self.threads = [threading.Thread(target=target) for target in [self.schedule] + [self.send] * SENDERS]
+        processes = multiprocessing.get_context("fork")
+        self.stop = processes.Event()
+        self.results = processes.SimpleQueue()
+        self.process = processes.Process(target=self.run, daemon=True)
 
     def __enter__(self):
-        for thread in self.threads:
-            thread.start()
+        self.process.start()
         return self
 
     def __exit__(self, *_):
         self.stop.set()
-        for thread in self.threads:
-            thread.join()
+        self.writes, self.problems = self.results.get()
+        self.process.join()
+
+    def run(self):
+        with concurrent.futures.ThreadPoolExecutor(1 + SENDERS) as pool:
+            tasks = [pool.submit(task) for task in [self.schedule] + [self.send] * SENDERS]
+            concurrent.futures.wait(tasks[:1])
+            for _ in range(SENDERS):
+                self.due.put(None)
+        self.problems |= {f"a sender failed: {task.exception()!r}" for task in tasks if task.exception()}
+        self.results.put((self.writes, self.problems))
 
     def schedule(self):
         period = ITEMS_PER_REQUEST / signal_rate(self.options)
@@ -122,11 +142,9 @@ class Writers:
         for index, signal in enumerate(itertools.cycle(self.signals)):
             due = begun + period * index / len(self.signals)
             body = self.request(signal, due, index // len(self.signals))
-            if self.stop.wait(due - time.time()):
+            if self.stop.wait(max(0, due - time.time())):
                 break
             self.due.put((due, signal, body))
-        for _ in range(SENDERS):
-            self.due.put(None)
 
     def request(self, signal, due, index):
         rng = self.traffic.rng
@@ -148,35 +166,14 @@ class Writers:
             except (OSError, http.client.HTTPException) as error:
                 self.problems.add(f"a write of {signal} failed: {error!r}")
                 connection.close()
-            self.latencies_ms.append((time.time() - due) * 1000)
-
-
-class RefreshCost:
-    """Adds up the seconds in which any thread is within a `with` block, and the server's CPU seconds in them."""
-
-    def __init__(self, server):
-        self.server = server
-        self.seconds = self.cpu_seconds = self.running = 0
-        self.lock = threading.Lock()
-
-    def __enter__(self):
-        self.count(1)
-
-    def __exit__(self, *_):
-        self.count(-1)
-
-    def count(self, change):
-        with self.lock:
-            if 0 in (self.running, self.running + change):
-                self.seconds -= change * time.monotonic()
-                self.cpu_seconds -= change * self.server.cpu_seconds()
-            self.running += change
+            self.writes.append(Write(due, (time.time() - due) * 1000))
 
 
 class Measurement(typing.NamedTuple):
+    period: str | None
+    begun: float
+    seconds: float
     cores: float
-    refreshes: RefreshCost
-    writes_ms: list[float]
     # Each panel that was requested, with its latency in milliseconds.
     queries: list
 
@@ -193,33 +190,34 @@ def refresh(server, panels, period, pool):
     return list(pool.map(load, panels))
 
 
-def view(server, panels, period, begin, end, cost):
+def view(server, panels, period, begin, end):
     """Refreshes the dashboard between two times. Skips the refreshes that are due while one is running."""
     latencies = []
+    # This applies to the thread, and to those that it starts. The writers share their core.
+    os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), VIEWER_NICE)
     with concurrent.futures.ThreadPoolExecutor(len(panels)) as pool:
         while begin < end:
             time.sleep(max(0, begin - time.time()))
-            with cost:
-                latencies += refresh(server, panels, period, pool)
+            latencies += refresh(server, panels, period, pool)
             begin += REFRESH_SECONDS * math.ceil((time.time() - begin) / REFRESH_SECONDS)
     return latencies
 
 
-def measure(server, writers, panels, period, options):
-    """Measures the viewers of a period, or none if it is None."""
-    cost = RefreshCost(server)
+def measure(server, panels, name, options):
+    """Measures the viewers of a period, or none if its name is None."""
+    period = PERIODS.get(name)
     viewers = options.viewers if period else 0
     with concurrent.futures.ThreadPoolExecutor(max(len(panels), viewers)) as pool:
         if period:
             refresh(server, panels, period, pool)
-        begun, cpu, earlier_writes = time.time(), server.cpu_seconds(), len(writers.latencies_ms)
+        begun, cpu = time.time(), server.cpu_seconds()
         end = begun + options.seconds
         starts = [begun + REFRESH_SECONDS * (viewer + 0.5) / viewers for viewer in range(viewers)]
-        views = [pool.submit(view, server, panels, period, start, end, cost) for start in starts]
+        views = [pool.submit(view, server, panels, period, start, end) for start in starts]
         latencies = [latency for future in views for latency in future.result()]
     time.sleep(max(0, end - time.time()))
-    cores = (server.cpu_seconds() - cpu) / (time.time() - begun)
-    return Measurement(cores, cost, writers.latencies_ms[earlier_writes:], latencies)
+    seconds = time.time() - begun
+    return Measurement(name, begun, seconds, (server.cpu_seconds() - cpu) / seconds, latencies)
 
 
 def contents(response):
@@ -247,24 +245,24 @@ def run_server(server, signals, options):
     traffic = Traffic(1, (int(time.time()) - PERIODS["7d"].seconds - 1) * NANOS)
     print(f"{server.label}: loading the history", file=sys.stderr)
     load_history(server, traffic, signals, options)
-    rows, panel_rows = [], []
     with Writers(server, traffic, signals, options) as writers:
         # New series cost more than known ones.
         time.sleep(SCRAPE_SECONDS)
-        for name in [None, *periods]:
-            cores, cost, writes, queries = measure(server, writers, panels, PERIODS.get(name), options)
-            if not name:
-                ingest_cores = cores
-            query_ms = 1000 * (cost.cpu_seconds - ingest_cores * cost.seconds) / len(queries) if queries else None
-            row = {"server": server.label, "period": name or "no viewers"}
-            rows.append(
-                row
-                | {"cores": number(cores, 2), "queries": len(queries), "CPU per query, ms": number(query_ms)}
-                | {"query p99, ms": quantile([ms for _, ms in queries], 0.99), "write p99, ms": quantile(writes, 0.99)}
-            )
-            if queries:
-                medians = {panel.name: statistics.median(ms for of, ms in queries if of is panel) for panel in panels}
-                panel_rows.append(row | {panel.name: medians.get(panel.name, "–") for panel in PANELS})
+        measurements = [measure(server, panels, name, options) for name in [None, *periods, None]]
+    ingest_cores = statistics.mean(one.cores for one in measurements if not one.period)
+    rows, panel_rows = [], []
+    for name, begun, seconds, cores, queries in measurements:
+        query_ms = 1000 * (cores - ingest_cores) * seconds / len(queries) if queries else None
+        writes = [write.ms for write in writers.writes if begun <= write.due < begun + seconds]
+        row = {"server": server.label, "period": name or "no viewers"}
+        rows.append(
+            row
+            | {"cores": number(cores, 3), "queries": len(queries), "CPU per query, ms": number(query_ms)}
+            | {"query p99, ms": quantile([ms for _, ms in queries], 0.99), "write p99, ms": quantile(writes, 0.99)}
+        )
+        if queries:
+            medians = {panel.name: statistics.median(ms for of, ms in queries if of is panel) for panel in panels}
+            panel_rows.append(row | {panel.name: medians.get(panel.name, "–") for panel in PANELS})
     problems = [*writers.problems, *([] if server.label in PEERS else stale_panels(server, panels, periods))]
     return rows, panel_rows, [f"{server.label}: {problem}" for problem in problems]
 
@@ -279,7 +277,7 @@ def add_options(add):
     add("--viewers", type=positive, default=4, help="refresh this many dashboards [%(default)s]")
     add("--rate", type=positive, default=12_000, help="send a third of this per signal and second [%(default)s]")
     add("--seconds", type=positive, default=60, help="measure each period for this long [%(default)s]")
-    add("--recent-seconds", type=positive, default=300, help="load this much history at the full rate [%(default)s]")
+    add("--recent-seconds", type=positive, default=1400, help="load this much history at the full rate [%(default)s]")
     add("--history", type=positive, default=10**6, help="items per signal in the week, and in 6 hours [%(default)s]")
     add("--timeout", type=positive, default=60, help="cancel a request after this many seconds [%(default)s]")
 
