@@ -109,7 +109,7 @@ test("a typed sample hint makes the estimate final, but not for an alert", async
   expect(queries).toEqual([`${QUERY} with(sample=true)`, QUERY]);
 });
 
-test("an exact answer needs one request, and compare() declines the estimate", async ({ page, open }) => {
+test("an exact answer needs one request", async ({ page, open }) => {
   const queries: (string | null)[] = [];
   await page.route(/tempo\/api\/metrics\//, (route) => {
     queries.push(paramsOf(route).get("q"));
@@ -118,9 +118,36 @@ test("an exact answer needs one request, and compare() declines the estimate", a
   await open("traces", { q: QUERY });
   await expect(panel(page, "Graph").getByRole("status")).toContainText("This result may be incomplete");
   expect(queries).toEqual([`${QUERY} with(sample=true)`]);
-  await runQuery(page, "{ } | compare({ true })");
-  await expect(panel(page, "Comparison")).toContainText("The selection has no spans");
-  expect(queries.at(-1)).toBe("{ } | compare({ true }) with(sample=false)");
+});
+
+test("a comparison shows an estimate, and then declines it", async ({ page, open }) => {
+  const comparison = "{ } | compare({ status = error })";
+  const counts = (inSelection: number) =>
+    Object.entries({ selection: inSelection, selection_total: 1000, baseline: 100, baseline_total: 1000 }).map(
+      ([type, value]) => ({
+        labels: [
+          { key: "__meta_type", value: { stringValue: type } },
+          { key: "span.region", value: { stringValue: type.endsWith("_total") ? "nil" : "north" } },
+        ],
+        value,
+      }),
+    );
+  const exact = Promise.withResolvers<Route>();
+  await page.route(/tempo\/api\/metrics\/query\?/, (route) => {
+    if (paramsOf(route).get("q") !== `${comparison} with(sample=true)`) return exact.resolve(route);
+    return route.fulfill({
+      json: { series: counts(800), status: "PARTIAL", metrics: { completedJobs: 2, totalJobs: 64 } },
+    });
+  });
+  await open("traces", { q: comparison });
+  const result = panel(page, "Comparison");
+  await expect(result.getByRole("status")).toContainText(LABEL);
+  await expect(result).toContainText("80%");
+  const route = await exact.promise;
+  expect(paramsOf(route).get("q")).toBe(`${comparison} with(sample=false)`);
+  await route.fulfill({ json: { series: counts(770) } });
+  await expect(result).toContainText("77%");
+  await expect(result.getByRole("status")).toHaveCount(0);
 });
 
 test("charts that load together repeat only their estimated queries", async ({ page, open, send }) => {

@@ -3,6 +3,7 @@ import { formatDuration } from "../model/format";
 import { align, place, type Grid, type Labels, type Matrix, type Series } from "../model/series";
 import { withMetricStage, withStage } from "../model/spansets";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
+import { isComparison } from "../model/traceql";
 import { get, map, type Query } from "./http";
 import { recordSearch } from "./metrics";
 import { finalMetrics, previewedMetrics, type MetricsBody } from "./sampling";
@@ -204,10 +205,11 @@ export function traceMetrics(query: string, grid: Grid): Query<Matrix> {
   }));
 }
 
-/** Evaluates a metric query once, over the whole range. The result is exact unless the query has a `sample` hint. */
+/** Evaluates a metric query once, over the whole range. Only a comparison has a preview. */
 export function traceTotals(query: string, range: TimeRange): Query<{ labels: Labels; value: number }[]> {
   type Body = MetricsBody & { series?: { labels: KeyValue[]; value?: number }[] };
-  return map(finalMetrics<Body>("/tempo/api/metrics/query", query, inSeconds(range)), ({ series = [] }) =>
+  const request = isComparison(query) ? previewedMetrics : finalMetrics;
+  return map(request<Body>("/tempo/api/metrics/query", query, inSeconds(range)), ({ series = [] }) =>
     series.map(({ labels, value = 0 }) => ({ labels: toLabels(labels), value })),
   );
 }

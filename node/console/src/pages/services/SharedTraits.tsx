@@ -1,5 +1,6 @@
 // Says what the spans behind a piece of evidence have in common.
 import { all, constant, map, type Query } from "../../api/http";
+import { withoutPreview } from "../../api/sampling";
 import { compareSpans } from "../../api/spans";
 import { Result } from "../../components/states";
 import type { Distribution } from "../../model/comparison";
@@ -20,7 +21,8 @@ export function SharedTraits({ query, selection, window, baseline }: AffectedSpa
   const before = { start: baseline.start, end: Math.min(baseline.end, window.start) };
   const earlier: Query<Distribution[]> =
     before.start < before.end ? map(compareSpans(query, before, "true"), (sides) => [sides.selection]) : constant([]);
-  const result = useQuery(all(compareSpans(query, window, selectionCondition(selection)), earlier));
+  // The test of a trait's significance needs true counts.
+  const result = useQuery(withoutPreview(all(compareSpans(query, window, selectionCondition(selection)), earlier)));
   const explorer = pageLink("traces", {
     q: query,
     range: encodeRange({ start: Math.max(before.start, window.start - HOUR), end: window.end }),
