@@ -141,6 +141,10 @@ impl TieredCache {
 
 impl BlockCache for TieredCache {
     fn get(&self, key: BlockKey) -> BoxFuture<'_, Option<(Bytes, CacheTier)>> {
+        // foyer answers a miss from another thread, which takes longer than reading a small block.
+        if !self.contains(key) {
+            return Box::pin(std::future::ready(None));
+        }
         // Not `get_or_fetch`: it rewrites a block to disk on every hit (`findings/foyer-rewrites-on-hit.sh`).
         let lookup = self.blocks.get(&key).map(move |entry| {
             // foyer evicts a block that fails its checksum, but keeps one that it cannot read.
