@@ -107,6 +107,7 @@ fn decode_dictionary(batch: &Inner) -> Result<BatchDictionary, FormatError> {
     let body = &batch.bytes[batch.body.clone()];
     let mut reader = Reader::new(body, "batch streams");
     let count = reader.count()?;
-    let streams = entities::decode_streams(&mut reader, count, &contents.resources, &contents.scopes)?;
+    let streams =
+        entities::decode_streams(&mut reader, count, &contents.resources, &contents.scopes)?.entries();
     Ok(BatchDictionary { streams, page_start: body.len() - reader.remaining() })
 }

@@ -179,13 +179,28 @@ pub fn encode_streams(out: &mut Vec<u8>, effort: Effort, streams: &[(Arc<Stream>
     });
 }
 
+/// A decoded table of streams. That of a segment lists a stream for every shard that has its rows.
+#[derive(Debug)]
+pub struct StreamTable {
+    pub distinct: Vec<Arc<Stream>>,
+    /// The index in `distinct` of each row of the table.
+    rows: Vec<u32>,
+}
+
+impl StreamTable {
+    /// Returns the stream of each row of the table.
+    pub fn entries(&self) -> Vec<Arc<Stream>> {
+        self.rows.iter().map(|index| self.distinct[*index as usize].clone()).collect()
+    }
+}
+
 /// Decodes a table of `count` streams, resolving their indices against `resources` and `scopes`.
 pub fn decode_streams(
     reader: &mut Reader<'_>,
     count: usize,
     resources: &[Arc<Resource>],
     scopes: &[Arc<Scope>],
-) -> Result<Vec<Arc<Stream>>, FormatError> {
+) -> Result<StreamTable, FormatError> {
     let all = Selection::all(count);
     let mut table = Table::open(reader)?;
     let mut ids = table.read_required(stream::ID, &all, bytes::decode_arrays)?.into_iter();
@@ -199,16 +214,19 @@ pub fn decode_streams(
             integers::decode_indices(reader, all, scopes.len())
         })?
         .into_iter();
-    // A segment lists a stream for every shard that has its rows.
-    let mut distinct = foldhash::HashMap::default();
-    collect(table.invalid(), count, || {
+    let mut distinct = Vec::new();
+    let mut index_of = foldhash::HashMap::default();
+    let rows = collect(table.invalid(), count, || {
         let id = StreamId(u128::from_be_bytes(ids.next()?));
         let resource = of_resource.next()?;
         let scope = of_scope.next()?;
-        let create =
-            || Arc::new(Stream { id, resource: resources[resource].clone(), scope: scopes[scope].clone() });
-        Some(distinct.entry((id, resource, scope)).or_insert_with(create).clone())
-    })
+        Some(*index_of.entry((id, resource, scope)).or_insert_with(|| {
+            let stream = Stream { id, resource: resources[resource].clone(), scope: scopes[scope].clone() };
+            distinct.push(Arc::new(stream));
+            distinct.len() as u32 - 1
+        }))
+    })?;
+    Ok(StreamTable { distinct, rows })
 }
 
 fn ids(out: &mut Vec<u8>, effort: Effort, ids: impl Iterator<Item = u128>) {

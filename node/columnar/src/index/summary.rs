@@ -250,17 +250,7 @@ pub fn encode_summaries(table: &mut TableWriter<'_>, pages: &[&PageSummary]) {
 pub fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Vec<PageSummary>, FormatError> {
     let counts: Vec<u32> = table.read(KEY_COUNT, &Selection::all(pages), integers::decode_as)?;
     let total = counts.iter().map(|count| count.saturating_sub(1) as usize).sum();
-    let names = table.read_required(KEY, &Selection::all(total), bytes::decode_strings)?;
-    let keys =
-        names.into_iter().zip(read_fields(table, KEY_FIELDS, total)?).map(|(key, [types, min, max])| {
-            KeySummary {
-                key,
-                is_event: types & EVENT_FLAG != 0,
-                types: types as u8,
-                numbers: ZoneMap { min, max },
-            }
-        });
-    let mut keys = share_equal(keys);
+    let mut keys = decode_keys(table, total)?;
     let (size_counts, all) = table.counts(BODY_BYTES_COUNT, BODY_BYTES, &Selection::all(pages))?;
     let mut sizes = table.read(BODY_BYTES, &all, integers::decode_as)?.into_iter();
     let (service_counts, all) = table.counts(SERVICE_COUNT, SERVICE, &Selection::all(pages))?;
@@ -282,16 +272,34 @@ pub fn decode_summaries(table: &mut Table<'_>, pages: usize) -> Result<Vec<PageS
     Ok(summaries)
 }
 
-/// Allocates each distinct key once. Only the bounds of numbers differ between most pages.
-fn share_equal(keys: impl Iterator<Item = KeySummary>) -> impl Iterator<Item = Arc<KeySummary>> {
-    let mut distinct = foldhash::HashSet::<Arc<KeySummary>>::default();
-    keys.map(move |key| {
-        distinct.get(&key).cloned().unwrap_or_else(|| {
-            let key = Arc::new(key);
-            distinct.insert(key.clone());
-            key
-        })
-    })
+/// Yields the `count` keys of all pages, and allocates each distinct one once. Only the bounds of numbers differ between most
+/// pages.
+fn decode_keys(
+    table: &mut Table<'_>,
+    count: usize,
+) -> Result<impl Iterator<Item = Arc<KeySummary>> + use<>, FormatError> {
+    let mut names = Vec::<Arc<str>>::new();
+    let mut index_of = foldhash::HashMap::default();
+    let add_name = |name: &[u8]| {
+        let name = std::str::from_utf8(name).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;
+        Ok(*index_of.entry(Arc::<str>::from(name)).or_insert_with_key(|name| {
+            names.push(name.clone());
+            names.len() - 1
+        }))
+    };
+    let name_indices = table.read_required(KEY, &Selection::all(count), |reader, all| {
+        bytes::decode_with(reader, all, add_name)
+    })?;
+    let mut distinct = foldhash::HashMap::default();
+    let fields = read_fields(table, KEY_FIELDS, count)?;
+    Ok(name_indices.into_iter().zip(fields).map(move |(name, [types, min, max])| {
+        let create = || {
+            let key = names[name].clone();
+            let is_event = types & EVENT_FLAG != 0;
+            Arc::new(KeySummary { key, is_event, types: types as u8, numbers: ZoneMap { min, max } })
+        };
+        distinct.entry((name, types, min, max)).or_insert_with(create).clone()
+    }))
 }
 
 fn read_fields<const N: usize>(

@@ -62,7 +62,8 @@ impl ColumnList {
         columns.iter().for_each(|column| column.encode(&mut encoded));
         let total = |bytes: fn(&PageColumn) -> u64| columns.iter().map(bytes).fold(0, u64::saturating_add);
         ColumnList {
-            encoded: encoded.into(),
+            // Shrinking the buffer would take longer than this copy.
+            encoded: encoded[..].into(),
             len: columns.len(),
             stored_bytes: total(|column| column.bytes),
             expansion_bytes: total(|column| column.encoded_bytes() - column.bytes),

@@ -16,13 +16,18 @@ use super::{Group, interner};
 #[derive(Debug)]
 pub(super) enum SegmentDictionary {
     Series(Box<StoredSeries>),
-    Streams(Vec<Arc<Stream>>),
+    Streams {
+        entries: Vec<Arc<Stream>>,
+        /// Each of the entries once.
+        interned: Vec<Arc<Stream>>,
+    },
 }
 
 impl Drop for SegmentDictionary {
     fn drop(&mut self) {
-        if let SegmentDictionary::Streams(streams) = self {
-            interner::release_streams(streams);
+        if let SegmentDictionary::Streams { entries, interned } = self {
+            entries.clear();
+            interner::release_streams(interned);
         }
     }
 }
@@ -32,13 +37,13 @@ impl SegmentDictionary {
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             SegmentDictionary::Series(stored) => stored.memory_bytes(),
-            SegmentDictionary::Streams(_) => 0,
+            SegmentDictionary::Streams { entries, .. } => size_of_val(&entries[..]),
         }
     }
 
     /// Returns the streams; empty for a metrics segment.
     pub(super) fn streams(&self) -> &[Arc<Stream>] {
-        if let SegmentDictionary::Streams(streams) = self { streams } else { &[] }
+        if let SegmentDictionary::Streams { entries, .. } = self { entries } else { &[] }
     }
 
     /// Returns whether the rows of each entry are contiguous, provided that rows are sorted by series or stream. The
@@ -46,7 +51,7 @@ impl SegmentDictionary {
     pub(super) fn has_contiguous_rows(&self, groups: &[Group]) -> bool {
         match self {
             SegmentDictionary::Series(_) => true,
-            SegmentDictionary::Streams(streams) => groups.iter().all(|group| {
+            SegmentDictionary::Streams { entries: streams, .. } => groups.iter().all(|group| {
                 group.entries.clone().skip(1).all(|entry| streams[entry - 1].id != streams[entry].id)
             }),
         }
@@ -78,6 +83,6 @@ pub(super) fn decode(bytes: &[u8], stream_count: usize) -> Result<SegmentDiction
     reader.finish()?;
     // The interner divides their sizes among their remaining owners.
     drop((resources, scopes));
-    interner::intern_streams(&mut streams);
-    Ok(SegmentDictionary::Streams(streams))
+    interner::intern_streams(&mut streams.distinct);
+    Ok(SegmentDictionary::Streams { entries: streams.entries(), interned: streams.distinct })
 }

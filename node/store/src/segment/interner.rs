@@ -1,7 +1,6 @@
 //! Interns streams across segments. Consecutive segments mostly reference the same ones.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
@@ -68,16 +67,7 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
         self.bytes.fetch_add(size_of_val(items), Ordering::Relaxed);
         let mut known = self.table.lock();
         let mut added = Vec::new();
-        // Items that share an allocation are compared once. No item is allocated meanwhile, so addresses stay distinct.
-        let mut by_address = foldhash::HashMap::<*const T, Arc<T>>::default();
         for item in items {
-            let vacant = match by_address.entry(Arc::as_ptr(item)) {
-                Entry::Occupied(earlier) => {
-                    *item = earlier.get().clone();
-                    continue;
-                }
-                Entry::Vacant(vacant) => vacant,
-            };
             let id = (self.id)(item);
             match known.items.get(&id).and_then(|(held, _)| held.upgrade()) {
                 // Items with the same id can differ, for example in their description.
@@ -88,7 +78,6 @@ impl<I: Eq + Hash, T: PartialEq> Interner<I, T> {
                     added.push(item.clone());
                 }
             }
-            vacant.insert(item.clone());
         }
         // Items are weighed last, because the replaced ones shared allocations with them.
         for item in &added {

@@ -81,7 +81,7 @@ impl Segment {
     pub(crate) fn series_reader(&self) -> SeriesReader<'_> {
         match &self.dictionary {
             SegmentDictionary::Series(stored) => SeriesReader::of_segment(stored, &self.file),
-            SegmentDictionary::Streams(_) => panic!("only metrics segments have series"),
+            SegmentDictionary::Streams { .. } => panic!("only metrics segments have series"),
         }
     }
 
