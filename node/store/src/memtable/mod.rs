@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use oteld_columnar::batch::{Batch, PartHeader};
 use oteld_columnar::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
+use oteld_env::cancellation_point;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -247,6 +248,7 @@ impl Bucket {
         let Some(tenant) = self.parts.read().tenants.get(tenant).copied() else { return selected };
         let parts = self.snapshot();
         let taken = parts.range(indices).filter(|(key, _)| {
+            cancellation_point();
             key.tenant == tenant && take(key.shard, key.min_time_unix_nano..=key.max_time_unix_nano)
         });
         for (_, part) in taken {

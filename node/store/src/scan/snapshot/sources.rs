@@ -223,7 +223,7 @@ impl<'a> Sources<'a> {
     fn select_parts(&mut self) {
         for pinned in self.buckets.drain(..) {
             let is_in_scope = |shard, between| {
-                self.scope.shards.contains(&shard) && may_have(&self.times, pinned.signal, between)
+                may_have(&self.times, pinned.signal, between) && self.scope.shards.contains(&shard)
             };
             self.parts.extend(pinned.bucket.select(0..pinned.len, &self.scope.tenant, is_in_scope));
         }
