@@ -26,8 +26,10 @@ pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
     caches: Arc<LeafCaches>,
-    /// By [`Priority`], so that a query never waits for the scans of a noisy tenant or of a background job.
-    permits: [ScanPermits; 3],
+    /// Each [`Priority`] has its own, so that a query never waits for the scans of a noisy tenant or of a background job.
+    query_permits: ScanPermits,
+    low_permits: ScanPermits,
+    background_permits: ScanPermits,
 }
 
 #[derive(Clone)]
@@ -41,9 +43,11 @@ struct ScanPermits {
 /// The last stage of a leaf request. A front hedges a request that does not report this stage in time.
 pub(crate) const SCAN_STAGE: &str = "scan";
 
-/// Maximum concurrent scans per core, for normal, low and background [`Priority`]. Oversubscribed, so that a few long scans do not
-/// block short ones. Many threads of a low priority would together still take a large share of the CPU.
-const SCANS_PER_CORE: [usize; 3] = [8, 1, 2];
+/// Maximum concurrent scans per core, by [`Priority`]. Oversubscribed, so that a few long scans do not block short ones. Many
+/// threads of a low priority would together still take a large share of the CPU.
+const QUERY_SCANS_PER_CORE: usize = 8;
+const LOW_SCANS_PER_CORE: usize = 1;
+const BACKGROUND_SCANS_PER_CORE: usize = 2;
 
 /// Minimum number of shards per task when a scan is parallelized.
 const PARTITION_SHARDS_MIN: usize = 4;
@@ -66,11 +70,18 @@ impl Leaf {
     pub fn new(env: Env, barrier: ReadBarrier) -> Self {
         let caches = Arc::new(LeafCaches::new(barrier.store.options().segment_cache_bytes_max as u64 / 2));
         let cores = env.tasks.parallelism();
-        let permits = SCANS_PER_CORE.map(|scans| ScanPermits {
-            scans: Arc::new(Semaphore::new(cores * scans)),
+        let permits = |scans_per_core| ScanPermits {
+            scans: Arc::new(Semaphore::new(cores * scans_per_core)),
             idle_cores: Arc::new(Semaphore::new(cores - 1)),
-        });
-        Leaf { env, barrier, caches, permits }
+        };
+        Leaf {
+            env,
+            barrier,
+            caches,
+            query_permits: permits(QUERY_SCANS_PER_CORE),
+            low_permits: permits(LOW_SCANS_PER_CORE),
+            background_permits: permits(BACKGROUND_SCANS_PER_CORE),
+        }
     }
 
     /// Executes this storage node's share of a query. The result covers all acknowledged writes unless the
@@ -115,13 +126,13 @@ impl Leaf {
         // A request for changes needs no permit, because it usually saves a scan.
         let reads_rows = !matches!(query, oteld_query::LeafRequest::Changes(_));
         let (priority, permits) = match limits.priority {
-            Priority::Low => (Priority::Low, &self.permits[1]),
-            Priority::Background => (Priority::Background, &self.permits[2]),
+            Priority::Low => (Priority::Low, &self.low_permits),
+            Priority::Background => (Priority::Background, &self.background_permits),
             // The front limits the partitions of the requests that it knows to be short. Rules must be on time however long they take.
             _ if request.partitions_max > 0 || !reads_rows || limits.is_internal => {
-                (Priority::Query, &self.permits[0])
+                (Priority::Query, &self.query_permits)
             }
-            _ => (Priority::Decaying, &self.permits[0]),
+            _ => (Priority::Decaying, &self.query_permits),
         };
         let rows_max = limits.rows_scanned_max;
         let bytes_max = limits.bytes_scanned_max;
