@@ -23,6 +23,7 @@ from harness.server import BenchmarkError
 
 SUITES = (
     "ingest",
+    "cost",
     "protocols",
     "search",
     "metrics",
@@ -40,7 +41,6 @@ SUITES = (
     "aging",
     "scale",
     "month",
-    "steady",
     "idle",
     "build",
 )

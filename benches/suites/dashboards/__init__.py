@@ -103,12 +103,13 @@ class Write(typing.NamedTuple):
 
 
 class Writers:
-    """Sends current items on schedule until the block ends. Only then are `writes` and `problems` set.
+    """Sends items that are `age_seconds` old on schedule until the block ends. Only then are `writes` and `problems` set.
 
     They have a process of their own, because Python's global lock would add the viewers' work to their latencies.
     """
 
-    def __init__(self, server, traffic, signals, options):
+    def __init__(self, server, traffic, signals, options, age_seconds=0):
+        self.age_seconds = age_seconds
         self.server, self.traffic, self.signals, self.options = server, traffic, signals, options
         self.writes = []
         self.problems = set()
@@ -149,7 +150,7 @@ class Writers:
     def request(self, signal, due, index):
         rng = self.traffic.rng
         late = rng.uniform(0, LATE_SECONDS_MAX) if rng.random() < LATE_SHARE else 0
-        end = int((due - late) * NANOS)
+        end = int((due - self.age_seconds - late) * NANOS)
         if signal == "metrics":
             return self.traffic.metrics([end], index % target_count(self.options), ITEMS_PER_REQUEST)
         return getattr(self.traffic, signal)(end - NANOS, NANOS, ITEMS_PER_REQUEST)
