@@ -135,6 +135,8 @@ pub const ALL: &[Mutant] = &[
     // The object store.
     planted("shared-rows-not-compared", "P1", "S2",
         "a replica replaces its rows of a window with a shared object without comparing them"),
+    planted("segment-compared-with-itself", "P1", "S2",
+        "the comparison of bytes before adopting an object reads the local segment twice"),
     // Reads.
     planted("completeness-unchecked", "P4", "R1",
         "a leaf serves a query from local data without checking a read quorum"),

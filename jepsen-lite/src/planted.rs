@@ -33,6 +33,7 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("ids-forgotten-at-restart", "one-node-alone-writes-and-crashes"),
     ("page-checksum-unchecked", "bit-flip-on-a-minority-that-later-serves"),
     ("shared-rows-not-compared", "segments-move-to-an-object-store-that-fails"),
+    ("segment-compared-with-itself", "segments-move-to-an-object-store-that-fails"),
     ("hold-skipped", "seen-before-others-hold-it"),
     ("partial-flag-swallowed", "partial-answers-end-with-the-fault"),
     ("partial-flag-swallowed-by-loki", "partial-answers-end-with-the-fault"),

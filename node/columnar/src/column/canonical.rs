@@ -177,6 +177,7 @@ pub(crate) fn put_scalar(out: &mut Vec<u8>, value: Scalar<'_>) {
             out.push(values::TEXT);
             put_bytes(out, text.as_bytes());
         }
+        Scalar::Other(value) => put_value(out, value),
         other => put_value(out, &other.to_value()),
     }
 }
@@ -251,7 +252,7 @@ fn put_len(out: &mut Vec<u8>, len: usize) {
     out.extend(len.to_be_bytes());
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_len(out, bytes.len());
     out.extend_from_slice(bytes);
 }
@@ -419,7 +420,7 @@ pub(crate) fn put_metric(out: &mut Vec<u8>, metric: &Metric) {
     put_attributes(out, &metric.metadata);
 }
 
-fn put_stream(out: &mut Vec<u8>, stream: &Stream) {
+pub(crate) fn put_stream(out: &mut Vec<u8>, stream: &Stream) {
     out.extend(stream.id.0.to_be_bytes());
     put_resource(out, &stream.resource);
     put_scope(out, &stream.scope);

@@ -8,6 +8,7 @@ use super::record_columns::{RecordColumns, Values};
 use super::spans::{self, SpanId};
 use super::{attribute_table, bodies, logs, map_bodies};
 use crate::attributes::AttributeCells;
+use crate::column::canonical::{put_bytes, put_scalar};
 use crate::column::{
     Cell, ChunkPosition, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers,
     interleave, values,
@@ -133,6 +134,33 @@ impl ChunkTable {
 
     fn position(&self, column: Column) -> usize {
         self.schema.iter().position(|(other, _)| *other == column).expect("the schema has the column")
+    }
+
+    /// Appends the values of a row in all columns but `omitted`, in a form that does not depend on their encoding.
+    pub(super) fn put_row(&self, heap: &ValueHeap, row: usize, omitted: Option<Column>, out: &mut Vec<u8>) {
+        for ((column, _), values) in self.schema.iter().zip(&self.columns) {
+            match values {
+                _ if Some(*column) == omitted => {}
+                ChunkColumn::Integers(values) => out.extend(values[row].to_le_bytes()),
+                ChunkColumn::ShortIds(ids) => out.extend(ids[row]),
+                ChunkColumn::LongIds(ids) => out.extend(ids[row]),
+                ChunkColumn::SpanAndParentIds(ids) => out.extend(ids[row].as_flattened()),
+                ChunkColumn::Texts(cells) => put_bytes(out, heap.text(cells[row]).as_bytes()),
+                ChunkColumn::Bodies(cells) => put_scalar(out, heap.get(cells[row].0, cells[row].1)),
+                ChunkColumn::Attributes(cells) => {
+                    out.extend((cells.pairs(row).count() as u64).to_le_bytes());
+                    for (key, (code, cell)) in cells.pairs(row) {
+                        put_bytes(out, key.as_bytes());
+                        put_scalar(out, heap.get(code, cell));
+                    }
+                }
+                // The length of the list is an earlier column.
+                ChunkColumn::List { items: None, .. } => {}
+                ChunkColumn::List { starts, items: Some(items) } => {
+                    (starts[row]..starts[row + 1]).for_each(|item| items.put_row(heap, item, None, out));
+                }
+            }
+        }
     }
 
     /// Estimates the size of each of the `len` rows like the `weight` module, given the size of an empty row.

@@ -186,6 +186,12 @@ impl RecordRef {
         Arc::ptr_eq(self.stream(), other.stream()) && run.is_identical(&other_run)
     }
 
+    /// Appends the fields of the row, except for its stream and its arrival time. Different fields yield different bytes.
+    pub(super) fn put_fields(&self, out: &mut Vec<u8>) {
+        let omitted = (self.signal() == Signal::Logs).then_some(logs::ARRIVAL);
+        self.chunk.table.put_row(&self.chunk.heap, self.row, omitted, out);
+    }
+
     pub fn signal(&self) -> Signal {
         self.chunk.signal
     }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_columnar::column::canonical::value_bytes;
-use oteld_columnar::model::{Shard, Tenant};
+use oteld_columnar::model::{Shard, Signal, Tenant};
+use oteld_columnar::page::{RecordHasher, RecordRef};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::merge::{ShardSelection, each_row, read_all};
+use super::CancelFlag;
+use super::merge::{ShardSelection, each_record, each_row, read_all};
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
@@ -24,6 +26,13 @@ pub struct ShardDigest {
     pub hash: u128,
 }
 
+impl ShardDigest {
+    fn add(&mut self, row_hash: u128) {
+        self.rows += 1;
+        self.hash = self.hash.wrapping_add(row_hash);
+    }
+}
+
 /// Hashes the unexpired rows of one time window's segments into the per-shard `digests`. Includes only rows
 /// whose event time `take` accepts; an error from `take` aborts the scan. Blocking.
 pub(crate) fn add_window(
@@ -37,12 +46,33 @@ pub(crate) fn add_window(
     let inputs = read_all(engine, inputs)?;
     each_row(engine, taken, &inputs, floors, |shard, tenant, key, row| {
         if take(key.time_unix_nano)? {
-            let digest = digests.entry(shard).or_default();
-            digest.rows += 1;
-            digest.hash = digest.hash.wrapping_add(hash(tenant, key, value_bytes(&row)));
+            digests.entry(shard).or_default().add(hash(tenant, key, value_bytes(&row)));
         }
         Ok(())
     })
+}
+
+/// Returns the digest of each shard in one time window's segments. Unlike [`add_window`], it hashes log records and spans in
+/// the columns that merges copy. That is several times as fast, but would miss a fault in decoding these columns. The
+/// hashes of the two functions differ. Blocking.
+pub(crate) fn of_columns(
+    engine: &Engine,
+    inputs: &[Arc<OpenSegment>],
+    taken: ShardSelection<'_>,
+    floors: &Floors,
+    is_over: &CancelFlag,
+) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
+    let mut digests = BTreeMap::<Shard, ShardDigest>::new();
+    if inputs[0].meta.info.signal == Signal::Metrics {
+        add_window(engine, inputs, taken, floors, |_| is_over.check().map(|()| true), &mut digests)?;
+        return Ok(digests);
+    }
+    let mut hasher = RecordHasher::default();
+    each_record(engine, taken, &read_all(engine, inputs)?, floors, |shard, tenant, _, record: RecordRef| {
+        digests.entry(shard).or_default().add(hasher.hash(&record, xxh3_64(tenant.0.as_bytes())));
+        is_over.check()
+    })?;
+    Ok(digests)
 }
 
 /// Hashes a row's tenant, key and canonical value (`bytes`).

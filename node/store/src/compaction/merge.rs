@@ -191,7 +191,7 @@ pub(crate) fn each_row(
 }
 
 /// Same as [`each_row`] for log records and spans.
-fn each_record<R: MergeRow>(
+pub(super) fn each_record<R: MergeRow>(
     engine: &Engine,
     taken: ShardSelection<'_>,
     inputs: &[LoadedSegment<'_>],

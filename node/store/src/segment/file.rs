@@ -406,6 +406,23 @@ impl SegmentFile {
         Ok(start)
     }
 
+    /// Returns whether both files have the same bytes. Reads them only if their sizes and checksums are equal.
+    pub(crate) fn has_same_bytes(&self, other: &SegmentFile) -> Result<bool, SegmentError> {
+        if (self.info.bytes, self.info.checksum) != (other.info.bytes, other.info.checksum) {
+            return Ok(false);
+        }
+        for at in (0..self.info.bytes).step_by(CHUNK_BYTES as usize) {
+            let read = |file: &SegmentFile| {
+                file.location.prefetch(slice::from_ref(&(at..at + VERIFY_PREFETCH_BYTES)));
+                file.read_file(at, CHUNK_BYTES)
+            };
+            if read(self)? != read(other)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Reads the whole file and verifies its checksum. Used when a segment is copied.
     pub fn verify(&self) -> Result<(), SegmentError> {
         let file = self.file()?;

@@ -3,8 +3,8 @@
 //!
 //! # Safety
 //! One replica uploads a segment with its rows of some shards and reads it back. Every other replica finds
-//! the object in the window's folder and compares each shard's row digest and request ids with its own. Only
-//! if both match does it replace its own segments with the object in its manifest. No consensus or trust is
+//! the object in the window's folder and compares it with its own segment byte for byte, or else compares each shard's
+//! row digest and request ids. Only if they match does it replace its own segments with the object in its manifest. No consensus or trust is
 //! needed: on a mismatch, a replica keeps its rows and uploads them itself.
 //!
 //! # Deletion

@@ -9,7 +9,7 @@ use oteld_env::{Object, Objects};
 
 use super::shards_of;
 use crate::compaction::CancelFlag;
-use crate::compaction::digest::{ShardDigest, add_window};
+use crate::compaction::digest::{self, ShardDigest};
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
@@ -181,20 +181,20 @@ impl TieringPass {
             return Ok(None);
         }
 
-        // Both request ids and rows must match (PROTOCOL, S2). The ids come first, because comparing them
-        // reads no pages.
-        let is_compared = !oteld_env::mutant("shared-rows-not-compared");
-        match file.ids() {
-            Ok(ids) if is_compared => self.retain_matching_shards(object, &mut shards, &ids, progress)?,
-            Ok(_) => {}
-            Err(error) => return skip_object(object, &error),
-        }
-        if shards.is_empty() {
-            return Ok(None);
+        // Both request ids and rows must match (PROTOCOL, S2). Equal bytes imply that. Otherwise the ids come first, because
+        // comparing them reads no pages.
+        let is_identical = self.is_identical(&file) || oteld_env::mutant("shared-rows-not-compared");
+        if !is_identical {
+            match file.ids() {
+                Ok(ids) => self.retain_matching_shards(object, &mut shards, &ids, progress)?,
+                Err(error) => return skip_object(object, &error),
+            }
+            if shards.is_empty() {
+                return Ok(None);
+            }
         }
 
-        // Open the object as a tiered segment to digest its rows. The guard discards the local index unless
-        // the object is adopted.
+        // Open the object as a tiered segment. The guard discards the local index unless the object is adopted.
         let number = engine.new_segment_id();
         let path = index_path(&segments_dir(&engine.options), number);
         let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
@@ -208,33 +208,42 @@ impl TieringPass {
             let tiered = TieredSegment { object, file: number, end_start, shared_for };
             Arc::new(OpenSegment::new(self.meta(number, &file, tiered), path.clone(), home))
         };
-        // Use a separate `SegmentContext`: corruption in an object not yet adopted is not a data loss of this
-        // store.
-        let cache_bytes_max = engine.options.segment_cache_bytes_max;
-        let objects = self.objects.clone();
-        let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(objects));
 
-        // The local digests are computed once for all candidate objects.
-        if progress.own.is_none() {
-            progress.own = Some(self.digests(&self.inputs, &self.shards)?);
-        }
-        let own = progress.own.as_ref().expect("read above");
-        let theirs = match self.digests(&[segment(&shards, home)], &shards) {
-            Ok(theirs) => theirs,
-            // Either the object is corrupt or the object store did not respond.
-            Err(error) => {
-                return file
-                    .verify()
-                    .map_or_else(|found| skip_object(object, &found), |()| Err(Failure::Object(error)));
+        if !is_identical {
+            // The local digests are computed once for all candidate objects.
+            if progress.own.is_none() {
+                progress.own = Some(self.digests(&self.inputs, &self.shards)?);
             }
-        };
-        shards.retain(|shard| own.get(shard) == theirs.get(shard) || !is_compared);
-        if shards.is_empty() {
-            log_difference(object, "rows");
-            return Ok(None);
+            let own = progress.own.as_ref().expect("read above");
+            // Corruption in an object that is not adopted yet is no data loss of this store, so it has its own context.
+            let cache_bytes_max = engine.options.segment_cache_bytes_max;
+            let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(self.objects.clone()));
+            let theirs = match self.digests(&[segment(&shards, home)], &shards) {
+                Ok(theirs) => theirs,
+                // Either the object is corrupt or the object store did not respond.
+                Err(error) => {
+                    return file
+                        .verify()
+                        .map_or_else(|found| skip_object(object, &found), |()| Err(Failure::Object(error)));
+                }
+            };
+            shards.retain(|shard| own.get(shard) == theirs.get(shard));
+            if shards.is_empty() {
+                log_difference(object, "rows");
+                return Ok(None);
+            }
         }
         unfinished.finish();
         Ok(Some(segment(&shards, engine.home.clone())))
+    }
+
+    /// Returns whether an object has the same bytes as the only local segment. Compaction is deterministic, so that is usual
+    /// for a window that is merged into one segment. A read error counts as a difference, and recurs when rows are compared.
+    fn is_identical(&self, object: &SegmentFile) -> bool {
+        let [only] = &self.inputs[..] else { return false };
+        let Ok(own) = only.directory() else { return false };
+        let other = if oteld_env::mutant("segment-compared-with-itself") { &own } else { object };
+        own.has_same_bytes(other).unwrap_or(false)
     }
 
     /// Retains the `shards` whose local request ids equal the ids in another replica's object (`theirs`).
@@ -271,11 +280,8 @@ impl TieringPass {
         segments: &[Arc<OpenSegment>],
         shards: &BTreeSet<Shard>,
     ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
-        let mut digests = BTreeMap::new();
         let taken = ShardSelection { shards: Some(shards), dropped: &self.dropped };
-        let take = |_| self.is_over.check().map(|()| true);
-        add_window(&self.engine, segments, taken, &self.floors, take, &mut digests)?;
-        Ok(digests)
+        digest::of_columns(&self.engine, segments, taken, &self.floors, &self.is_over)
     }
 
     /// Selects the shards for the next upload, limited by the maximum object size and by the disk space for a

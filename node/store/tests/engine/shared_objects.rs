@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_columnar::model::{Shard, Signal, Window};
+use oteld_columnar::model::{Rows, Shard, Signal, Window};
 use oteld_env::{Object, Objects, SimObjects};
 use oteld_store::{AppendOutcome, Store, Tiering};
 use tokio::time::{Instant, sleep};
@@ -178,6 +178,43 @@ async fn replicas_keep_rows_and_ids_missing_from_object() {
         let parts: Vec<usize> = (0..only_second.parts.len()).collect();
         let again = replicas.stores[1].append(&only_second.batch(), &parts).await.unwrap();
         assert!(again.iter().all(|part| *part == AppendOutcome::Duplicate));
+    }
+}
+
+/// Changes a field of the first row, as a fault in the memory of one replica could.
+fn alter(request: &mut Request) {
+    match &mut request.parts[0].1 {
+        Rows::Metrics(rows) => rows[0].point.start_time_unix_nano ^= 1,
+        Rows::Logs(rows) => rows[0].record.dropped_attributes_count ^= 1,
+        Rows::Traces(rows) => rows[0].span.dropped_links_count ^= 1,
+    }
+}
+
+#[tokio::test]
+async fn replicas_with_equal_request_ids_share_only_equal_rows() {
+    for seed in 0..24 {
+        let is_merged = seed & 2 == 0;
+        let is_altered = seed & 4 == 0;
+        let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2]]).await;
+        // Segments that are too large to merge differ between the replicas, which must then compare their rows.
+        for replica in (0..2).filter(|_| !is_merged) {
+            replicas.worlds[replica].options.compact_bytes_max = 1;
+            replicas.restart(replica).await;
+        }
+        let signal = Signal::ALL[seed as usize / 8];
+        let mut request = Request::sample(&replicas.worlds[0].random, signal, 9, START..START + 1_000_000);
+        replicas.append(0, &request).await;
+        if is_altered {
+            alter(&mut request);
+        }
+        replicas.append(1, &request).await;
+        replicas.fill(20).await;
+
+        tier(&replicas.stores[0]).await;
+        let uploaded = replicas.objects.names().len();
+        tier(&replicas.stores[1]).await;
+        replicas.check();
+        assert_eq!(replicas.objects.names().len(), uploaded + usize::from(is_altered), "seed {seed}");
     }
 }
 

@@ -1,7 +1,8 @@
 //! Tests that copying records as columns is equivalent to decoding and encoding rows.
 
+use oteld_columnar::column::canonical::value_bytes;
 use oteld_columnar::model::Stream;
-use oteld_columnar::page::PageRecords;
+use oteld_columnar::page::{PageRecords, RecordHasher};
 
 use super::*;
 
@@ -42,6 +43,11 @@ impl EncodedPage {
             rows,
         }
     }
+}
+
+/// Returns what the replicas of a row must agree on.
+fn compared((key, record): &(RowKey, RecordRef)) -> (RowKey, Vec<u8>) {
+    (*key, value_bytes(&SegmentRow::all(record.materialize())[0]))
 }
 
 fn any_kind() -> impl Strategy<Value = (Signal, Effort)> {
@@ -108,6 +114,8 @@ proptest! {
             for (changed, original) in open.record_chunk().into_iter().flat_map(RowKey::of_records).zip(&originals) {
                 let is_identical = changed.1.is_identical(&original.1);
                 let has_same_stream = Arc::ptr_eq(changed.1.stream(), original.1.stream());
+                let hashes = [&changed, original].map(|(_, record)| RecordHasher::default().hash(record, 0));
+                prop_assert_eq!(hashes[0] == hashes[1], compared(&changed) == compared(original));
                 prop_assert_eq!(is_identical, has_same_stream && materialize(changed) == materialize(original.clone()));
             }
             drop(open);
