@@ -62,7 +62,7 @@ fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedR
         return;
     }
     let signal = rows.signal();
-    let expected = canonical(rows.clone().materialize().expect("accepted rows are valid"));
+    let expected = canonical(rows.materialize().expect("accepted rows are valid"));
     let check = |rows| {
         let splits = Splits { first: Split { version: 1, first: Shard(0), shards: 2 }, later: Vec::new() };
         let part =

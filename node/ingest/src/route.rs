@@ -5,46 +5,65 @@
 
 use std::collections::BTreeMap;
 
-use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::identity::SeriesRouter;
-use oteld_columnar::model::{RequestId, Rows, Shard, Split, Splits, Tenant};
+use oteld_columnar::model::{RequestId, Shard, Signal, Split, Splits, Tenant};
+use oteld_columnar::page::Records;
 
 /// Groups a request's rows by shard. Points and log records keep their order, and spans are sorted by trace and start.
 pub fn route(
     tenant: &Tenant,
     request: RequestId,
     splits: &Splits,
-    rows: Rows<SeriesRef>,
-) -> BTreeMap<Shard, Rows<SeriesRef>> {
+    rows: WriteRows,
+) -> BTreeMap<Shard, WriteRows> {
     match rows {
-        Rows::Metrics(rows) => {
+        WriteRows::Points(rows) => {
             let mut router = SeriesRouter::new(tenant);
-            let groups = group(rows, |row| {
+            let shards = Vec::from_iter(rows.iter().map(|row| {
                 splits.at(row.point.time_unix_nano).shard_of_route(row.series.route(&mut router))
-            });
-            groups.into_iter().map(|(shard, rows)| (shard, Rows::Metrics(rows))).collect()
+            }));
+            group(rows, &shards).into_iter().map(|(shard, rows)| (shard, WriteRows::Points(rows))).collect()
         }
-        Rows::Logs(rows) => {
-            let groups = group(rows, |row| {
-                // A record with a content id must meet its copies from other requests.
-                let id = if row.request.content_hash().is_some() { row.request } else { request };
-                splits.at(row.record.effective_time_unix_nano()).shard_of_log(row.stream.id, id)
-            });
-            groups.into_iter().map(|(shard, rows)| (shard, Rows::Logs(rows))).collect()
+        WriteRows::Records(records) if records.signal() == Signal::Logs => {
+            route_logs(request, splits, &records)
         }
-        Rows::Traces(rows) => {
-            let mut groups = group(rows, |row| {
-                splits.at(row.span.start_time_unix_nano).shard_of_trace(tenant, &row.span.trace_id)
-            });
-            // Requests are ordered by resource. A flush reads whole traces, and is faster if their spans are adjacent.
-            for rows in groups.values_mut() {
-                rows.sort_by_cached_key(|row| {
-                    (u128::from_be_bytes(row.span.trace_id), row.span.start_time_unix_nano)
-                });
-            }
-            groups.into_iter().map(|(shard, rows)| (shard, Rows::Traces(rows))).collect()
-        }
+        WriteRows::Records(records) => route_spans(tenant, splits, &records),
     }
+}
+
+fn route_logs(request: RequestId, splits: &Splits, records: &Records) -> BTreeMap<Shard, WriteRows> {
+    let rows = records.log_keys().zip(records.event_times_unix_nano()).enumerate();
+    let shards = rows.map(|(index, (key, time))| {
+        // A record with a content id must meet its copies from other requests.
+        let id = if key.request.content_hash().is_some() { key.request } else { request };
+        splits.at(time).shard_of_log(records.stream(index).id, id)
+    });
+    group_records(records, &Vec::from_iter(shards))
+}
+
+/// The order of the spans of a batch. Requests are ordered by resource, but a flush reads whole traces, and is faster if
+/// their spans are adjacent.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SpanOrder {
+    trace_id: u128,
+    start_unix_nano: u64,
+    index: usize,
+}
+
+fn route_spans(tenant: &Tenant, splits: &Splits, records: &Records) -> BTreeMap<Shard, WriteRows> {
+    let rows = records.span_keys().zip(records.event_times_unix_nano()).enumerate();
+    let (shards, spans): (Vec<Shard>, Vec<SpanOrder>) = rows
+        .map(|(index, (key, start_unix_nano))| {
+            let shard = splits.at(start_unix_nano).shard_of_trace(tenant, &key.trace_id);
+            (shard, SpanOrder { trace_id: u128::from_be_bytes(key.trace_id), start_unix_nano, index })
+        })
+        .unzip();
+    let select = |(shard, mut spans): (Shard, Vec<SpanOrder>)| {
+        spans.sort_unstable();
+        (shard, WriteRows::Records(records.select(spans.iter().map(|span| span.index))))
+    };
+    group(spans, &shards).into_iter().map(select).collect()
 }
 
 /// Groups restored rows of one window by shard. They come from `shard` of a cluster with the sharding rule `source`.
@@ -56,23 +75,22 @@ pub fn route_restored(
     source: Option<Split>,
     shard: Shard,
     splits: &Splits,
-    rows: Rows<SeriesRef>,
-) -> BTreeMap<Shard, Rows<SeriesRef>> {
-    if rows.is_empty() {
-        return BTreeMap::new();
-    }
-    let target = splits.at(rows.event_time_unix_nano(0));
+    rows: WriteRows,
+) -> BTreeMap<Shard, WriteRows> {
+    let Some(time_unix_nano) = rows.event_times_unix_nano().next() else { return BTreeMap::new() };
+    let target = splits.at(time_unix_nano);
     match (equivalent_shard(source, shard, target), rows) {
         (Some(shard), rows) => BTreeMap::from([(shard, rows)]),
-        (None, Rows::Logs(rows)) => {
+        (None, WriteRows::Records(records)) if records.signal() == Signal::Logs => {
             // Version 1 routes a request by its idempotency key, which only the source's shard reveals.
             let source = source.filter(|source| (source.version, target.version) == (1, 1));
-            let groups = group(rows, |row| {
+            let shards = records.log_keys().enumerate().map(|(index, key)| {
+                let stream = records.stream(index).id;
                 let routed_by =
-                    source.and_then(|source| source.request_for_shard(row.stream.id, row.request, shard));
-                target.shard_of_log(row.stream.id, routed_by.unwrap_or(row.request))
+                    source.and_then(|source| source.request_for_shard(stream, key.request, shard));
+                target.shard_of_log(stream, routed_by.unwrap_or(key.request))
             });
-            groups.into_iter().map(|(shard, rows)| (shard, Rows::Logs(rows))).collect()
+            group_records(&records, &Vec::from_iter(shards))
         }
         // The shards of points and spans do not depend on the request id.
         (None, rows) => route(tenant, RequestId(0), splits, rows),
@@ -87,9 +105,14 @@ pub fn equivalent_shard(source: Option<Split>, shard: Shard, target: Split) -> O
     Some(Shard(target.first.0 + index))
 }
 
-fn group<R>(rows: Vec<R>, mut shard_of: impl FnMut(&R) -> Shard) -> BTreeMap<Shard, Vec<R>> {
+fn group_records(records: &Records, shards: &[Shard]) -> BTreeMap<Shard, WriteRows> {
+    let groups = group(0..records.len(), shards).into_iter();
+    groups.map(|(shard, indices)| (shard, WriteRows::Records(records.select(indices)))).collect()
+}
+
+/// Groups `rows`, given the shard of each.
+fn group<R>(rows: impl IntoIterator<Item = R>, shards: &[Shard]) -> BTreeMap<Shard, Vec<R>> {
     // Counting first allocates each group once. Consecutive rows often share their shard.
-    let shards: Vec<Shard> = rows.iter().map(&mut shard_of).collect();
     let mut counts: BTreeMap<Shard, usize> = BTreeMap::new();
     shards.chunk_by(|a, b| a == b).for_each(|run| *counts.entry(run[0]).or_default() += run.len());
     let mut groups: BTreeMap<Shard, Vec<R>> =

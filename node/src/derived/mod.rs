@@ -12,7 +12,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::{RequestId, Rows, Signal, Splits, Tenant};
 use oteld_query::versions::TenantsRequest;
 use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
@@ -74,15 +74,13 @@ impl DataAccess {
     }
 
     /// Writes rows whose size is about `bytes`.
-    pub(crate) async fn write<S>(
+    pub(crate) async fn write(
         &self,
         tenant: &Tenant,
-        rows: Rows<S>,
+        rows: impl Into<WriteRows>,
         bytes: usize,
-    ) -> Result<(), QueryError>
-    where
-        SeriesRef: From<S>,
-    {
+    ) -> Result<(), QueryError> {
+        let rows = rows.into();
         let signal = rows.signal().name();
         let request = WriteRequest {
             tenant: tenant.clone(),
@@ -91,7 +89,7 @@ impl DataAccess {
             bytes,
             age: Duration::ZERO,
             restored: None,
-            rows: rows.convert(),
+            rows,
         };
         let failed = |error| {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot write the {signal}: {error}"))

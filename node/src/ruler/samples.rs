@@ -112,7 +112,7 @@ mod tests {
             };
             let mut ticket = Admission::new(Default::default()).ticket();
             let decoded = decode_remote_write(context, &Default::default(), &message, &mut ticket).unwrap();
-            let Rows::Metrics(rows) = decoded.rows else { panic!("expected points") };
+            let Rows::Metrics(rows) = decoded.rows.materialize().unwrap() else { panic!("expected points") };
             assert_eq!((rows[0].point.time_unix_nano, &rows[0].point.value), (5_000_000, &expected));
         }
     }

@@ -81,8 +81,8 @@ impl<'a> Coverage<'a> {
         select_rows(&Vec::from_iter(included.map(|(of, range)| (&of.deletion, range.clone()))), rows)
     }
 
-    /// Removes the selected rows. Returns them with a hash of their positions; `None` if there are none. Blocking.
-    fn remove_from(&self, rows: &mut Rows) -> Result<Option<(DeletedRows, u64)>, QueryError> {
+    /// Describes the selected rows, and returns whether each row is kept; `None` if all are. Blocking.
+    fn find_deleted(&self, rows: &Rows) -> Result<Option<(DeletedRows, Vec<bool>)>, QueryError> {
         let by_requests = self.select(rows, |of| of.deletion.is_request())?;
         let by_rules = self.select(rows, |of| !of.deletion.is_request())?;
         let is_kept =
@@ -97,11 +97,9 @@ impl<'a> Coverage<'a> {
                 break;
             }
         }
-        rows.retain(&is_kept);
         let by_requests = by_requests.iter().filter(|is_selected| **is_selected).count() as u64;
-        let by_rules = (is_kept.len() - rows.len()) as u64 - by_requests;
-        let hash = xxh3_64(&Vec::from_iter(is_kept.into_iter().map(u8::from)));
-        Ok(Some((DeletedRows { by_requests, by_rules, tombstone, service }, hash)))
+        let by_rules = is_kept.iter().filter(|is_kept| !**is_kept).count() as u64 - by_requests;
+        Ok(Some((DeletedRows { by_requests, by_rules, tombstone, service }, is_kept)))
     }
 }
 
@@ -135,8 +133,8 @@ pub(crate) async fn remove_deleted(
     let Some(state) = ingest.metadata().filter(|state| has_tombstones(state)) else {
         return Ok((request, None));
     };
-    let times = (0..request.rows.len()).map(|row| request.rows.event_time_unix_nano(row));
-    let Some((first, last)) = times.clone().min().zip(times.max()) else { return Ok((request, None)) };
+    let times = || request.rows.event_times_unix_nano();
+    let Some((first, last)) = times().min().zip(times().max()) else { return Ok((request, None)) };
     let times = first..last.saturating_add(1);
 
     let coverage = Coverage::new(&state, &request.tenant, signal, times.clone(), &written);
@@ -148,12 +146,14 @@ pub(crate) async fn remove_deleted(
         return Ok((request, None));
     }
     let remove = move || {
-        let mut rows = request.rows.materialize().map_err(unavailable)?;
+        let rows = request.rows.materialize().map_err(unavailable)?;
         let coverage = Coverage::new(&state, &request.tenant, signal, times, &written);
-        let (deleted, hash) = coverage.remove_from(&mut rows).map_err(unavailable)?.unzip();
-        request.id.0 ^= u128::from(hash.unwrap_or(0)) << 64;
-        request.rows = rows.convert();
-        Ok((request, deleted))
+        let Some((deleted, is_kept)) = coverage.find_deleted(&rows).map_err(unavailable)? else {
+            return Ok((request, None));
+        };
+        request.rows.retain(&is_kept);
+        request.id.0 ^= u128::from(xxh3_64(&Vec::from_iter(is_kept.into_iter().map(u8::from)))) << 64;
+        Ok((request, Some(deleted)))
     };
     tasks.blocking(remove).await
 }

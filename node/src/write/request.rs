@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::state::ClusterState;
-use oteld_columnar::batch::SeriesRef;
-use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Tenant, Window};
+use oteld_columnar::batch::WriteRows;
+use oteld_columnar::model::{RequestId, Shard, Signal, Split, Tenant, Window};
 use oteld_ingest::decode::WrittenCounts;
 use thiserror::Error;
 
@@ -27,7 +27,7 @@ pub struct WriteRequest {
     pub age: Duration,
     /// Set for rows that were stored before, and now come from a backup or an imported object.
     pub restored: Option<Restored>,
-    pub rows: Rows<SeriesRef>,
+    pub rows: WriteRows,
 }
 
 /// The origin of restored rows. They must reach the shard that may already hold them, to be deduplicated.

@@ -1,16 +1,71 @@
 //! Decoded attributes that can be copied into a new table in any row order.
 
+use std::hash::BuildHasher;
 use std::ops::Range;
 
 use foldhash::HashMap;
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
 
 use super::layout::LayoutColumn;
 use super::{Layout, Shapes};
 use crate::column::{Cell, ChunkPosition, FormatError, Selection, ValueHeap, interleave};
 use crate::model::weight;
 
+/// An attribute in a [`RecordBuilder`](crate::page::RecordBuilder): the number of its key and type, and its value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AttributeCell {
+    pub(crate) column: u32,
+    pub(crate) cell: Cell,
+}
+
+/// Numbers the columns and the shapes of the attributes that are appended to [`AttributeCells`].
+#[derive(Debug, Default)]
+pub(crate) struct AttributeInterner {
+    columns: Vec<LayoutColumn>,
+    /// Indices into `columns`.
+    index: HashTable<u32>,
+    hasher: RandomState,
+    shapes: HashMap<Box<[u32]>, u32>,
+}
+
+impl AttributeInterner {
+    /// Returns the column of a key and a type code, which is created if needed.
+    #[inline]
+    pub(crate) fn column(&mut self, key: &str, code: u8) -> u32 {
+        let AttributeInterner { columns, index, hasher, .. } = self;
+        let hash = hasher.hash_one(key.as_bytes());
+        let is_match = |known: &u32| {
+            let known = &columns[*known as usize];
+            known.code == code && *known.key == *key
+        };
+        if let Some(known) = index.find(hash, is_match) {
+            return *known;
+        }
+        let new = columns.len() as u32;
+        columns.push(LayoutColumn { key: key.into(), code, parent: None });
+        index.insert_unique(hash, new, |known| hasher.hash_one(columns[*known as usize].key.as_bytes()));
+        new
+    }
+
+    #[inline]
+    pub(crate) fn columns(&self) -> &[LayoutColumn] {
+        &self.columns
+    }
+
+    #[inline]
+    fn shape(&mut self, columns: &[u32]) -> u32 {
+        if let Some(shape) = self.shapes.get(columns) {
+            return *shape;
+        }
+        let new = self.shapes.len() as u32;
+        self.shapes.insert(columns.into(), new);
+        new
+    }
+}
+
 /// The attributes of consecutive rows. Their values are in a [`ValueHeap`].
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct AttributeCells {
     columns: Vec<LayoutColumn>,
     rows: Vec<Row>,
@@ -62,6 +117,24 @@ impl AttributeCells {
             is_complete.then_some(())
         })?;
         Ok(AttributeCells { columns: layout.columns, rows, column_of, cells })
+    }
+
+    /// Appends a row. It can be read after [`AttributeCells::set_columns`].
+    #[inline]
+    pub(crate) fn push_row(&mut self, interner: &mut AttributeInterner, attributes: &[AttributeCell]) {
+        let start = self.cells.len();
+        self.column_of.extend(attributes.iter().map(|attribute| attribute.column));
+        self.cells.extend(attributes.iter().map(|attribute| attribute.cell));
+        let shape = interner.shape(&self.column_of[start..]);
+        let end = self.cells.len().try_into().expect("a request has fewer than 2^32 attributes");
+        self.rows.push(Row { shape, start: start as u32, end });
+    }
+
+    /// Takes the keys and types of the appended rows from their interner.
+    pub(crate) fn set_columns(&mut self, interner: &AttributeInterner) {
+        if !self.cells.is_empty() {
+            self.columns.clone_from(&interner.columns);
+        }
     }
 
     #[inline]

@@ -19,7 +19,8 @@ mod stored;
 
 use crate::column::{Effort, FormatError, Reader, Selection, values};
 use crate::model::Attributes;
-pub(crate) use cells::AttributeCells;
+pub use cells::AttributeCell;
+pub(crate) use cells::{AttributeCells, AttributeInterner};
 #[cfg(test)]
 pub(crate) use fields::GROUP_MEMBERS_MAX;
 pub(crate) use fields::{

@@ -8,19 +8,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::definition::{Definition, Kind};
 use super::layout::{Layout, Part, Reference, Request};
 use super::series_cache::Reference as SeriesReference;
-use super::{Batch, PartRows, SeriesRef};
+use super::{Batch, PartRows, WriteRows};
 use crate::column::{Effort, put_varint};
 use crate::entities::{self, Entities, StreamSet};
-use crate::model::{RequestId, Rows, Signal};
-use crate::page;
+use crate::model::{RequestId, Signal};
+use crate::page::{self, Records};
 use crate::series::SeriesTable;
 
-pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Batch {
+pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<WriteRows>>) -> Batch {
     parts.sort_by_key(|part| (part.shard, part.request));
     let mut requests = Requests::default();
-    let header = |part: &PartRows<SeriesRef>| {
+    let header = |part: &PartRows<WriteRows>| {
         assert_eq!(part.rows.signal(), signal, "all parts of a batch must have the same signal");
-        let times = (0..part.rows.len()).map(|row| part.rows.event_time_unix_nano(row));
+        let times = part.rows.event_times_unix_nano();
         Part {
             request: requests.index(part),
             shard: part.shard,
@@ -35,7 +35,7 @@ pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Bat
     let parts = Vec::from_iter(parts.into_iter().map(|part| part.rows));
     let (cached, embedded) = match signal {
         Signal::Metrics => encode_points(&mut body, &parts),
-        Signal::Logs | Signal::Traces => (Vec::new(), encode_records(&mut body, signal, parts)),
+        Signal::Logs | Signal::Traces => (Vec::new(), encode_records(&mut body, signal, &parts)),
     };
     let reference = |definition: &Arc<Definition>, is_embedded: bool| Reference {
         kind: definition.kind,
@@ -58,17 +58,14 @@ pub(super) fn encode(signal: Signal, mut parts: Vec<PartRows<SeriesRef>>) -> Bat
 
 /// Appends a page of points that reference series lists. Returns the cached lists, followed by a list of the other
 /// series, if any.
-fn encode_points(
-    body: &mut Vec<u8>,
-    parts: &[Rows<SeriesRef>],
-) -> (Vec<Arc<Definition>>, Vec<Arc<Definition>>) {
-    let rows = parts.iter().flat_map(|rows| if let Rows::Metrics(rows) = rows { &rows[..] } else { &[] });
+fn encode_points(body: &mut Vec<u8>, parts: &[WriteRows]) -> (Vec<Arc<Definition>>, Vec<Arc<Definition>>) {
+    let rows = parts.iter().flat_map(|rows| if let WriteRows::Points(rows) = rows { &rows[..] } else { &[] });
     let mut cached = Vec::new();
     let mut starts = foldhash::HashMap::default();
     let mut count = 0;
     let mut uncached_rows = Vec::new();
     let mut last = None;
-    let mut references = Vec::with_capacity(parts.iter().map(Rows::len).sum());
+    let mut references = Vec::with_capacity(parts.iter().map(WriteRows::len).sum());
     for row in rows.clone() {
         references.push(match &row.series.0 {
             SeriesReference::Decoded(series, _) => {
@@ -98,28 +95,17 @@ fn encode_points(
 }
 
 /// Appends the streams and the page of log records or spans. Returns the definitions that they use.
-fn encode_records(body: &mut Vec<u8>, signal: Signal, parts: Vec<Rows<SeriesRef>>) -> Vec<Arc<Definition>> {
-    let row_count = parts.iter().map(Rows::len).sum();
+fn encode_records(body: &mut Vec<u8>, signal: Signal, parts: &[WriteRows]) -> Vec<Arc<Definition>> {
+    let parts = Vec::from_iter(parts.iter().filter_map(|rows| rows.records(signal)));
     let mut entities = Entities::default();
     let mut streams = StreamSet::default();
-    let mut references = Vec::with_capacity(row_count);
-    let mut all = Rows::with_capacity(signal, row_count);
-    for rows in parts {
-        let rows = rows.materialize().expect("only points reference cached series");
-        match &rows {
-            Rows::Metrics(_) => unreachable!("the batch has log records or spans"),
-            Rows::Logs(rows) => {
-                references.extend(rows.iter().map(|row| streams.index(&row.stream, &mut entities)))
-            }
-            Rows::Traces(rows) => {
-                references.extend(rows.iter().map(|row| streams.index(&row.stream, &mut entities)))
-            }
-        }
-        all.append(rows);
+    let mut references = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
+    for part in &parts {
+        references.extend((0..part.len()).map(|index| streams.index(part.stream(index), &mut entities)));
     }
     put_varint(body, streams.items.len() as u64);
     entities::encode_streams(body, Effort::Fast, &streams.items);
-    page::encode(body, Effort::Fast, &all, &references);
+    Records::gather(signal, &parts).encode(body, Effort::Fast, &references);
     definitions_of(entities)
 }
 
@@ -131,7 +117,7 @@ struct Requests {
 }
 
 impl Requests {
-    fn index(&mut self, part: &PartRows<SeriesRef>) -> u32 {
+    fn index(&mut self, part: &PartRows<WriteRows>) -> u32 {
         let items = &mut self.items;
         *self.known.entry((part.request, part.digest)).or_insert_with(|| {
             items.push(Request { id: part.request, digest: part.digest, tenant: part.tenant.clone() });

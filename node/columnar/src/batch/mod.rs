@@ -8,6 +8,7 @@ mod encode;
 mod layout;
 mod decode;
 mod series_cache;
+mod write_rows;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,19 +20,20 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::column::FormatError;
 use crate::column::Reader;
-use crate::model::{RequestId, Rows, Series, Shard, Signal, Tenant};
-use crate::page::{OpenPage, Projection};
+use crate::model::{RequestId, Rows, Shard, Signal, Tenant};
+use crate::page::{OpenPage, Projection, Records};
 use decode::BatchDictionary;
 pub use definition::{Definition, Kind};
 use layout::Layout;
 pub use series_cache::{CacheMiss, SeriesCache, SeriesLookup, SeriesRef};
+pub use write_rows::WriteRows;
 
 /// A batch that is sent to a peer is encoded again if its series lists have more than this many bytes per point.
 const LIST_BYTES_PER_POINT_MAX: usize = 256;
 
 /// The rows of one request that belong to one shard, before encoding.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PartRows<S = Arc<Series>> {
+pub struct PartRows<R = Rows> {
     pub request: RequestId,
     /// XXH3 hash of the request body, used to detect different bodies with the same request id.
     pub digest: u64,
@@ -39,14 +41,12 @@ pub struct PartRows<S = Arc<Series>> {
     pub shard: Shard,
     /// Version of the shard's replica configuration that the front node used to route these rows.
     pub epoch: u64,
-    pub rows: Rows<S>,
+    pub rows: R,
 }
 
-impl<S> PartRows<S> {
-    /// Changes how points hold their series.
-    pub fn convert<T: From<S>>(self) -> PartRows<T> {
-        let PartRows { request, digest, tenant, shard, epoch, rows } = self;
-        PartRows { request, digest, tenant, shard, epoch, rows: rows.convert() }
+impl From<PartRows> for PartRows<WriteRows> {
+    fn from(PartRows { request, digest, tenant, shard, epoch, rows }: PartRows) -> Self {
+        PartRows { request, digest, tenant, shard, epoch, rows: rows.into() }
     }
 }
 
@@ -96,12 +96,12 @@ impl Batch {
     /// If any rows belong to a different signal, or the batch reaches 4 GiB. Request validation on the front
     /// node prevents both.
     pub fn encode(signal: Signal, parts: Vec<PartRows>) -> Batch {
-        Batch::encode_cached(signal, parts.into_iter().map(PartRows::convert).collect())
+        Batch::encode_cached(signal, parts.into_iter().map(PartRows::from).collect())
     }
 
     /// Same as [`Batch::encode`], but [`Batch::bytes`] omits the lists of cached series. [`Batch::bytes_for`]
     /// includes those that a replica lacks.
-    pub fn encode_cached(signal: Signal, parts: Vec<PartRows<SeriesRef>>) -> Batch {
+    pub fn encode_cached(signal: Signal, parts: Vec<PartRows<WriteRows>>) -> Batch {
         encode::encode(signal, parts)
     }
 
@@ -290,12 +290,19 @@ impl Batch {
             return self.with_definitions();
         }
         let headers = chosen.iter().map(|part| &self.parts()[*part]);
-        let rows = self.decode_parts(&chosen)?.split(headers.clone().map(|header| header.rows.len()));
-        let part = |(header, rows): (&PartHeader, Rows)| {
+        let lengths = headers.clone().map(|header| header.rows.len());
+        let rows: Vec<WriteRows> = if self.signal() == Signal::Metrics {
+            self.decode_parts(&chosen)?.split(lengths).into_iter().map(WriteRows::from).collect()
+        } else {
+            let records = Records::from(self.open(&chosen)?.record_chunk()?);
+            let mut indices = 0..records.len();
+            lengths.map(|len| WriteRows::Records(records.select(indices.by_ref().take(len)))).collect()
+        };
+        let part = |(header, rows): (&PartHeader, WriteRows)| {
             let PartHeader { request, digest, tenant, shard, epoch, .. } = header.clone();
             PartRows { request, digest, tenant, shard, epoch, rows }
         };
-        Ok(Batch::encode(self.signal(), headers.zip(rows).map(part).collect()))
+        Ok(Batch::encode_cached(self.signal(), headers.zip(rows).map(part).collect()))
     }
 
     /// Returns a self-contained copy of the batch that embeds every resource, scope and series definition it

@@ -16,9 +16,9 @@ use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::definition::{Definition, Kind};
-use super::{FormatError, PartRows};
+use super::{FormatError, PartRows, WriteRows};
 use crate::model::identity::SeriesRouter;
-use crate::model::{MetricRow, Rows, Series, Tenant};
+use crate::model::{MetricRow, Series, Tenant};
 use crate::series::{SeriesList, SeriesTable};
 
 /// The cache is cleared at this age. That discards series that have ended, and coalesces the small lists of series that
@@ -115,25 +115,24 @@ impl SeriesRef {
     }
 }
 
-impl Rows<SeriesRef> {
-    /// Materializes the series of all points.
-    ///
-    /// # Errors
-    /// If a cached list cannot be decoded, which indicates a bug or faulty memory.
-    pub fn materialize(self) -> Result<Rows, FormatError> {
-        let mut lists: HashMap<u128, SeriesList> = HashMap::default();
-        self.try_map_series(|SeriesRef(reference)| match reference {
-            Reference::Decoded(series, _) => Ok(series),
+/// Returns the points with materialized series. Fails if a cached list cannot be decoded.
+pub(super) fn materialize(rows: &[MetricRow<SeriesRef>]) -> Result<Vec<MetricRow>, FormatError> {
+    let mut lists: HashMap<u128, SeriesList> = HashMap::default();
+    let materialize = |row: &MetricRow<SeriesRef>| {
+        let series = match &row.series.0 {
+            Reference::Decoded(series, _) => series.clone(),
             Reference::Cached(list, position) => {
                 let Definition { hash, bytes, .. } = &*list.definition;
                 if !lists.contains_key(hash) {
                     lists.insert(*hash, SeriesList::decode(bytes)?);
                 }
                 let SeriesList { dictionary, columns } = &lists[hash];
-                Ok(Arc::new(dictionary.series(columns.get(position as usize))))
+                Arc::new(dictionary.series(columns.get(*position as usize)))
             }
-        })
-    }
+        };
+        Ok(MetricRow { series, point: row.point.clone() })
+    };
+    rows.iter().map(materialize).collect()
 }
 
 /// The series cache of one front.
@@ -213,14 +212,14 @@ impl SeriesCache {
 
     /// Caches the series that were decoded after a miss, and makes the rows reference the new lists. `parts` must
     /// belong to one request, and should go to one replica set, which then receives no other set's series.
-    pub fn define(&self, parts: &mut [PartRows<SeriesRef>], now_unix_nano: u64) {
+    pub fn define(&self, parts: &mut [PartRows<WriteRows>], now_unix_nano: u64) {
         let Some(tenant) = parts.first().map(|part| part.tenant.clone()) else { return };
         if !self.has_room(now_unix_nano) {
             return;
         }
         let rows = parts.iter_mut().filter_map(|part| match &mut part.rows {
-            Rows::Metrics(rows) => Some(rows),
-            _ => None,
+            WriteRows::Points(rows) => Some(rows),
+            WriteRows::Records(_) => None,
         });
         let with_miss = |row: &MetricRow<SeriesRef>| match &row.series.0 {
             Reference::Decoded(_, Some(miss)) => Some(**miss),

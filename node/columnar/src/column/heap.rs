@@ -7,6 +7,14 @@ use crate::model::AnyValue;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cell(u64);
 
+impl Cell {
+    /// Returns the cell of a boolean, an integer or a double.
+    #[inline]
+    pub(crate) fn of_bits(bits: u64) -> Self {
+        Cell(bits)
+    }
+}
+
 /// The position of a row or value in one of several chunks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChunkPosition {
@@ -32,7 +40,7 @@ pub(crate) fn interleave<'a, T: Copy, U>(
 }
 
 /// The strings and nested values that [`Cell`]s reference. Rows with the same dictionary entry share its bytes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ValueHeap {
     text: String,
     /// The first is the empty value, so that the default cell is valid for it.
@@ -79,10 +87,16 @@ impl ValueHeap {
     #[inline]
     fn push_text(&mut self, bytes: &[u8]) -> Result<Cell, FormatError> {
         let text = std::str::from_utf8(bytes).map_err(|_| FormatError::Invalid { what: "UTF-8" })?;
+        self.push_str(text).ok_or(FormatError::Invalid { what: "page size" })
+    }
+
+    /// Adds a string; `None` if the strings would reach 4 GiB.
+    #[inline]
+    pub(crate) fn push_str(&mut self, text: &str) -> Option<Cell> {
         let start = self.text.len();
-        u32::try_from(start + text.len()).map_err(|_| FormatError::Invalid { what: "page size" })?;
+        u32::try_from(start + text.len()).ok()?;
         self.text.push_str(text);
-        Ok(Cell((start as u64) << 32 | text.len() as u64))
+        Some(Cell((start as u64) << 32 | text.len() as u64))
     }
 
     /// Returns the value of a cell that was decoded with the type `code`.

@@ -1,6 +1,5 @@
 //! Rows: a single point, log record or span, together with its deduplication key.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use oteld_types::Signal;
@@ -12,7 +11,8 @@ use super::resource::Stream;
 use super::span::Span;
 use super::weight;
 
-/// A metric data point and its series. The deduplication key is (series id, time).
+/// A metric data point and its series. The deduplication key is (series id, time). The write path has references
+/// into a cache for `S`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MetricRow<S = Arc<Series>> {
     pub series: S,
@@ -71,25 +71,21 @@ impl SpanRow {
     }
 }
 
-/// Rows of one signal. `S` is how points hold their series; the write path uses references into a cache.
+/// Rows of one signal.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Rows<S = Arc<Series>> {
-    Metrics(Vec<MetricRow<S>>),
+pub enum Rows {
+    Metrics(Vec<MetricRow>),
     Logs(Vec<LogRow>),
     Traces(Vec<SpanRow>),
 }
 
-impl<S> Rows<S> {
+impl Rows {
     /// An empty list for rows of a signal.
     pub fn new(signal: Signal) -> Self {
-        Rows::with_capacity(signal, 0)
-    }
-
-    pub(crate) fn with_capacity(signal: Signal, capacity: usize) -> Self {
         match signal {
-            Signal::Metrics => Rows::Metrics(Vec::with_capacity(capacity)),
-            Signal::Logs => Rows::Logs(Vec::with_capacity(capacity)),
-            Signal::Traces => Rows::Traces(Vec::with_capacity(capacity)),
+            Signal::Metrics => Rows::Metrics(Vec::new()),
+            Signal::Logs => Rows::Logs(Vec::new()),
+            Signal::Traces => Rows::Traces(Vec::new()),
         }
     }
 
@@ -123,33 +119,6 @@ impl<S> Rows<S> {
             (Rows::Logs(rows), Rows::Logs(others)) => extend(rows, others),
             (Rows::Traces(rows), Rows::Traces(others)) => extend(rows, others),
             _ => panic!("cannot append rows of a different signal"),
-        }
-    }
-
-    /// Changes how points hold their series.
-    pub fn convert<T: From<S>>(self) -> Rows<T> {
-        let Ok(rows) = self.try_map_series(|series| Ok::<_, Infallible>(series.into()));
-        rows
-    }
-
-    pub(crate) fn try_map_series<T, E>(self, mut map: impl FnMut(S) -> Result<T, E>) -> Result<Rows<T>, E> {
-        let row = |MetricRow { series, point }| Ok(MetricRow { series: map(series)?, point });
-        Ok(match self {
-            Rows::Metrics(rows) => Rows::Metrics(rows.into_iter().map(row).collect::<Result<_, E>>()?),
-            Rows::Logs(rows) => Rows::Logs(rows),
-            Rows::Traces(rows) => Rows::Traces(rows),
-        })
-    }
-
-    /// Keeps the rows at which `mask` is true. It must have one element per row.
-    pub fn retain(&mut self, mask: &[bool]) {
-        assert_eq!(mask.len(), self.len(), "a mask has one element per row");
-        let mut mask = mask.iter();
-        let mut is_kept = || mask.next() == Some(&true);
-        match self {
-            Rows::Metrics(rows) => rows.retain(|_| is_kept()),
-            Rows::Logs(rows) => rows.retain(|_| is_kept()),
-            Rows::Traces(rows) => rows.retain(|_| is_kept()),
         }
     }
 

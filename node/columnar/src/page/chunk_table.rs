@@ -7,7 +7,7 @@ use super::record_chunk::{FieldType, Schema};
 use super::record_columns::{RecordColumns, Values};
 use super::spans::{self, SpanId};
 use super::{attribute_table, bodies, logs, map_bodies};
-use crate::attributes::AttributeCells;
+use crate::attributes::{AttributeCell, AttributeCells, AttributeInterner};
 use crate::column::canonical::{put_bytes, put_scalar};
 use crate::column::{
     Cell, ChunkPosition, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers,
@@ -16,14 +16,14 @@ use crate::column::{
 use crate::model::weight;
 
 /// One decoded column per field of a schema.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ChunkTable {
     schema: Schema,
     columns: Vec<ChunkColumn>,
 }
 
 /// The owned form of [`Values`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum ChunkColumn {
     Integers(Vec<u64>),
     ShortIds(Vec<[u8; 8]>),
@@ -33,7 +33,7 @@ pub(super) enum ChunkColumn {
     /// Type codes and values.
     Bodies(Vec<(u8, Cell)>),
     Attributes(AttributeCells),
-    /// Row `n` has the items `starts[n]..starts[n + 1]`. There is no table if no row has items.
+    /// Row `n` has the items `starts[n]..starts[n + 1]`. The table can be missing if no row has items.
     List {
         starts: Vec<usize>,
         items: Option<ChunkTable>,
@@ -47,7 +47,91 @@ pub(super) struct Run<'a> {
     pub(super) rows: Range<usize>,
 }
 
+/// Appends one value to each column of a table, in the order of its schema. Panics if a column has another type.
+pub(super) struct RowWriter<'a> {
+    columns: std::slice::IterMut<'a, ChunkColumn>,
+    interner: &'a mut AttributeInterner,
+}
+
+/// Defines a method of [`RowWriter`] that appends to a column of fixed-size values.
+macro_rules! append {
+    ($method:ident($($argument:ident: $type:ty),*) => $variant:ident, $value:expr) => {
+        #[inline]
+        pub(super) fn $method(&mut self, $($argument: $type),*) -> &mut Self {
+            let Some(ChunkColumn::$variant(values)) = self.columns.next() else { unreachable!("wrong schema") };
+            values.push($value);
+            self
+        }
+    };
+}
+
+impl RowWriter<'_> {
+    append!(integer(value: impl Into<u64>) => Integers, value.into());
+    append!(short_id(id: [u8; 8]) => ShortIds, id);
+    append!(long_id(id: [u8; 16]) => LongIds, id);
+    append!(span_and_parent_id(ids: [SpanId; 2]) => SpanAndParentIds, ids);
+    append!(text(cell: Cell) => Texts, cell);
+    append!(body(code: u8, cell: Cell) => Bodies, (code, cell));
+
+    #[inline]
+    pub(super) fn attributes(&mut self, attributes: &[AttributeCell]) -> &mut Self {
+        let Some(ChunkColumn::Attributes(cells)) = self.columns.next() else { unreachable!("wrong schema") };
+        cells.push_row(self.interner, attributes);
+        self
+    }
+
+    /// Appends a list, whose items `write` appends to their table.
+    #[inline]
+    pub(super) fn items<T>(&mut self, list: &[T], write: fn(&T, RowWriter<'_>)) -> &mut Self {
+        let Some(ChunkColumn::List { starts, items: Some(items) }) = self.columns.next() else {
+            unreachable!("wrong schema")
+        };
+        list.iter().for_each(|item| write(item, items.push_row(self.interner)));
+        starts.push(starts[starts.len() - 1] + list.len());
+        self
+    }
+}
+
 impl ChunkTable {
+    /// Returns a table to which rows can be appended.
+    pub(super) fn empty(schema: Schema) -> Self {
+        let column = |(_, field_type): &(Column, FieldType)| match field_type {
+            FieldType::U8
+            | FieldType::U32
+            | FieldType::U64
+            | FieldType::OptionalU64
+            | FieldType::ObservedTime
+            | FieldType::ListLength(_) => ChunkColumn::Integers(Vec::new()),
+            FieldType::ShortId => ChunkColumn::ShortIds(Vec::new()),
+            FieldType::LongId => ChunkColumn::LongIds(Vec::new()),
+            FieldType::SpanAndParentId => ChunkColumn::SpanAndParentIds(Vec::new()),
+            FieldType::Text => ChunkColumn::Texts(Vec::new()),
+            FieldType::Body => ChunkColumn::Bodies(Vec::new()),
+            FieldType::Attributes => ChunkColumn::Attributes(AttributeCells::default()),
+            FieldType::ListItems(schema) => {
+                ChunkColumn::List { starts: vec![0], items: Some(ChunkTable::empty(schema)) }
+            }
+        };
+        ChunkTable { schema, columns: schema.iter().map(column).collect() }
+    }
+
+    /// Starts a row of a table from [`ChunkTable::empty`]. The caller must write all its columns.
+    #[inline]
+    pub(super) fn push_row<'a>(&'a mut self, interner: &'a mut AttributeInterner) -> RowWriter<'a> {
+        RowWriter { columns: self.columns.iter_mut(), interner }
+    }
+
+    /// Makes the attributes of the appended rows readable.
+    pub(super) fn set_attribute_columns(&mut self, interner: &AttributeInterner) {
+        for column in &mut self.columns {
+            match column {
+                ChunkColumn::Attributes(cells) => cells.set_columns(interner),
+                ChunkColumn::List { items: Some(items), .. } => items.set_attribute_columns(interner),
+                _ => {}
+            }
+        }
+    }
+
     /// Decodes the selected rows. Rejects every table that the row decoders reject, so that a flush cannot copy a corrupt
     /// value into a segment.
     pub(super) fn decode(
@@ -130,6 +214,12 @@ impl ChunkTable {
     /// If the schema lacks `column`.
     pub(super) fn column(&self, column: Column) -> &ChunkColumn {
         &self.columns[self.position(column)]
+    }
+
+    /// Same as [`ChunkTable::column`].
+    pub(super) fn column_mut(&mut self, column: Column) -> &mut ChunkColumn {
+        let position = self.position(column);
+        &mut self.columns[position]
     }
 
     fn position(&self, column: Column) -> usize {

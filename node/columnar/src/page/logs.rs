@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::record_chunk::{FieldType, Schema};
-use super::record_columns::{RecordColumns, Values};
 use super::{Projection, attribute_table, bodies, map_bodies};
 use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, integers, values, zigzag};
 use crate::entities::collect;
@@ -65,31 +64,6 @@ pub(super) fn leave_out(table: &mut Table<'_>, parts: &Projection<'_>) {
             ARRIVAL,
         ]);
     }
-}
-
-/// Transposes rows into the columns of [`SCHEMA`].
-pub(super) fn columns(rows: &[LogRow]) -> RecordColumns<'_> {
-    let records = || rows.iter().map(|row| &row.record);
-    let columns = vec![
-        (REQUEST, Values::LongIds(rows.iter().map(|row| row.request.0.to_be_bytes()).collect())),
-        (ORDINAL, Values::integers(rows.iter().map(|row| row.ordinal))),
-        (TIME, Values::integers(records().map(|record| record.time_unix_nano))),
-        (
-            OBSERVED_TIME,
-            Values::ObservedTimes(records().map(|record| record.observed_time_unix_nano).collect()),
-        ),
-        (SEVERITY_NUMBER, Values::integers(records().map(|record| record.severity_number))),
-        (SEVERITY_TEXT, Values::texts(records().map(|record| &record.severity_text))),
-        (EVENT_NAME, Values::texts(records().map(|record| &record.event_name))),
-        (BODY, Values::Bodies(records().map(|record| (&record.body).into()).collect())),
-        (ATTRIBUTES, Values::Attributes(records().map(|record| &record.attributes).collect())),
-        (DROPPED_ATTRIBUTES, Values::integers(records().map(|record| record.dropped_attributes_count))),
-        (FLAGS, Values::integers(records().map(|record| record.flags))),
-        (TRACE_ID, Values::LongIds(records().map(|record| record.trace_id).collect())),
-        (SPAN_ID, Values::ShortIds(records().map(|record| record.span_id).collect())),
-        (ARRIVAL, Values::optional_integers(records().map(|record| record.arrival_unix_nano))),
-    ];
-    RecordColumns { len: rows.len(), columns }
 }
 
 pub(super) fn encode_observed_times(table: &mut TableWriter<'_>, observed: &[u64], times: &[u64]) {

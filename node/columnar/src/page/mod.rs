@@ -14,6 +14,7 @@ mod column_names;
 mod column_roles;
 #[cfg(test)]
 mod field_table_tests;
+mod from_rows;
 mod histograms;
 mod logs;
 mod map_bodies;
@@ -21,10 +22,12 @@ mod metrics;
 mod native_histograms;
 mod point_columns;
 mod points;
+mod record_builder;
 mod record_chunk;
 mod record_classes;
 mod record_columns;
 mod record_hash;
+mod records;
 mod samples;
 mod spans;
 mod start_seconds;
@@ -53,9 +56,11 @@ pub use column_roles::{ColumnRole, is_content_column};
 pub use histograms::{HistogramRef, HistogramRun};
 pub use metrics::{PointFilter, SlotRanges, encode_points};
 pub use point_columns::{PointColumns, PointRef};
+pub use record_builder::{EventCells, LinkCells, LogCells, RecordBuilder, SpanCells, TextCell, ValueCell};
 pub use record_chunk::{PageRecords, RecordChunk, RecordRef};
 pub use record_classes::append_record_classes;
 pub use record_hash::RecordHasher;
+pub use records::{LogKey, Records, SpanKey};
 pub use samples::{Cell, Samples, ValueColumn};
 pub use samples::{PointProjection, ValueRef};
 pub use spans::{KEY_COLUMNS as SPAN_KEY_COLUMNS, TRACE_ID as SPAN_TRACE_ID};
@@ -81,8 +86,12 @@ pub fn encode(out: &mut Vec<u8>, effort: Effort, rows: &Rows, names: &[u32]) {
         Rows::Metrics(rows) => write_page(out, effort, names, |table| {
             metrics::encode(table, rows.iter().map(|row| PointRef::from(&row.point)));
         }),
-        Rows::Logs(rows) => logs::columns(rows).encode(out, effort, names),
-        Rows::Traces(rows) => spans::columns(rows).encode(out, effort, names),
+        Rows::Logs(rows) => {
+            Records::gather(Signal::Logs, &[&Records::of_logs(rows)]).encode(out, effort, names)
+        }
+        Rows::Traces(rows) => {
+            Records::gather(Signal::Traces, &[&Records::of_spans(rows)]).encode(out, effort, names)
+        }
     }
 }
 

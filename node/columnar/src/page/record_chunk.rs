@@ -1,4 +1,4 @@
-//! Log records and spans as flushes and compactions move them: decoded into columns, but not materialized as rows.
+//! Log records and spans as writes, flushes and compactions move them: decoded into columns, but not materialized as rows.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -8,8 +8,9 @@ use foldhash::HashMap;
 
 use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
 use super::record_columns::RecordColumns;
-use super::{OpenPage, PageColumns, Projection, REFERENCE, logs, spans};
-use crate::column::{ChunkPosition, Column, Effort, FormatError, Selection, ValueHeap, integers};
+use super::records::{self, Records};
+use super::{OpenPage, PageColumns, REFERENCE, logs, spans};
+use crate::column::{ChunkPosition, Column, FormatError, ValueHeap, integers};
 use crate::model::{Rows, Signal, Span, Stream, weight};
 
 /// The columns of a table in the order in which they are written.
@@ -38,7 +39,7 @@ pub(super) enum FieldType {
     ListItems(Schema),
 }
 
-fn schema_of(signal: Signal) -> Schema {
+pub(super) fn schema_of(signal: Signal) -> Schema {
     match signal {
         Signal::Metrics => unreachable!("points are moved in series chunks"),
         Signal::Logs => logs::SCHEMA,
@@ -46,16 +47,38 @@ fn schema_of(signal: Signal) -> Schema {
     }
 }
 
-/// The decoded log records or spans of a page or batch.
-#[derive(Debug)]
+/// The log records or spans of a request, a batch or a page.
+#[derive(Clone, Debug)]
 pub struct RecordChunk {
-    signal: Signal,
-    table: ChunkTable,
-    heap: ValueHeap,
-    /// The stream, the estimated size and the end time of each row.
-    streams: Vec<Arc<Stream>>,
+    pub(super) signal: Signal,
+    pub(super) table: ChunkTable,
+    pub(super) heap: ValueHeap,
+    pub(super) streams: Vec<Arc<Stream>>,
+    /// The index in `streams` of each row's stream.
+    pub(super) references: Vec<u32>,
+}
+
+/// A chunk whose rows are being merged, with the estimated size and the end time of each row.
+#[derive(Debug)]
+struct MergedChunk {
+    records: RecordChunk,
     weights: Vec<usize>,
     last_times_unix_nano: Vec<u64>,
+}
+
+/// The event times of the rows of a chunk, in Unix nanoseconds.
+#[derive(Clone, Copy)]
+pub(super) struct EventTimes<'a> {
+    times: &'a [u64],
+    /// Replaces the times that are 0.
+    fallback: &'a [u64],
+}
+
+impl EventTimes<'_> {
+    #[inline]
+    pub(super) fn get(self, row: usize) -> u64 {
+        if self.times[row] != 0 { self.times[row] } else { self.fallback[row] }
+    }
 }
 
 /// The fields by which a row is sorted: stream or trace id, event time, request or span id, and ordinal or span kind.
@@ -63,6 +86,12 @@ type KeyFields = (u128, u64, u128, u32);
 
 /// Returns the values of a column whose type the schema guarantees.
 macro_rules! values {
+    (mut $table:expr, $column:expr, $type:ident) => {
+        match $table.column_mut($column) {
+            ChunkColumn::$type(values) => values,
+            _ => unreachable!("the schema gives the column this type"),
+        }
+    };
     ($table:expr, $column:expr, $type:ident) => {
         match $table.column($column) {
             ChunkColumn::$type(values) => values,
@@ -70,6 +99,7 @@ macro_rules! values {
         }
     };
 }
+pub(super) use values;
 
 impl OpenPage<'_> {
     /// Decodes the visible log records or spans.
@@ -91,39 +121,66 @@ impl OpenPage<'_> {
             let decoded = ChunkTable::decode(table, schema_of(signal), &self.rows, &mut heap)?;
             table.finish().map(|()| (references, decoded))
         })?;
-        let last_times_unix_nano = match signal {
-            Signal::Traces => (values!(table, spans::START_TIME, Integers).iter())
+
+        // A segment can have far more streams than a page has rows.
+        let mut streams = Vec::new();
+        let mut known = HashMap::default();
+        let renumber = |index: usize| {
+            *known.entry(index).or_insert_with(|| {
+                streams.push(self.streams[index].clone());
+                streams.len() as u32 - 1
+            })
+        };
+        let references = references.into_iter().map(renumber).collect();
+        Ok(RecordChunk { signal, table, heap, streams, references })
+    }
+}
+
+impl MergedChunk {
+    fn new(records: RecordChunk) -> Rc<Self> {
+        let RecordChunk { signal, table, heap, references, .. } = &records;
+        let last_times_unix_nano = if *signal == Signal::Traces {
+            (values!(table, spans::START_TIME, Integers).iter())
                 .zip(values!(table, spans::DURATION, Integers))
                 .map(|(start, duration)| start.wrapping_add(*duration).max(*start))
-                .collect(),
-            _ => (values!(table, logs::TIME, Integers).iter())
-                .zip(values!(table, logs::OBSERVED_TIME, Integers))
-                .map(|(time, observed)| if *time != 0 { *time } else { *observed })
-                .collect(),
+                .collect()
+        } else {
+            let times = records.event_times();
+            (0..references.len()).map(|row| times.get(row)).collect()
         };
-        Ok(RecordChunk {
-            signal,
-            streams: references.into_iter().map(|index| self.streams[index].clone()).collect(),
-            weights: table.weights(&heap, len, weight::RECORD_BYTES),
-            last_times_unix_nano,
-            table,
-            heap,
-        })
+        let weights = table.weights(heap, references.len(), weight::RECORD_BYTES);
+        Rc::new(MergedChunk { records, weights, last_times_unix_nano })
     }
 }
 
 impl RecordChunk {
+    #[inline]
+    pub(super) fn stream(&self, row: usize) -> &Arc<Stream> {
+        &self.streams[self.references[row] as usize]
+    }
+
+    pub(super) fn event_times(&self) -> EventTimes<'_> {
+        let [times, fallback] = match self.signal {
+            Signal::Traces => [spans::START_TIME; 2],
+            _ => [logs::TIME, logs::OBSERVED_TIME],
+        };
+        EventTimes {
+            times: values!(self.table, times, Integers),
+            fallback: values!(self.table, fallback, Integers),
+        }
+    }
+
     /// Returns each row with the fields of its sort key.
     pub fn into_records<K>(self, key: impl Fn(KeyFields) -> K) -> Vec<(K, RecordRef)> {
-        let chunk = Rc::new(self);
-        let table = &chunk.table;
-        let rows = 0..chunk.streams.len();
+        let chunk = MergedChunk::new(self);
+        let table = &chunk.records.table;
+        let rows = 0..chunk.weights.len();
         let record = |row, fields| (key(fields), RecordRef { chunk: chunk.clone(), row });
-        if chunk.signal == Signal::Logs {
+        if chunk.records.signal == Signal::Logs {
             let requests = values!(table, logs::REQUEST, LongIds);
             let ordinals = values!(table, logs::ORDINAL, Integers);
             let fields = |row: usize| {
-                let stream = chunk.streams[row].id.0;
+                let stream = chunk.records.stream(row).id.0;
                 let time = chunk.last_times_unix_nano[row];
                 (stream, time, u128::from_be_bytes(requests[row]), ordinals[row] as u32)
             };
@@ -152,36 +209,33 @@ impl RecordChunk {
 /// One row of a [`RecordChunk`].
 #[derive(Clone, Debug)]
 pub struct RecordRef {
-    chunk: Rc<RecordChunk>,
+    chunk: Rc<MergedChunk>,
     row: usize,
 }
 
 impl RecordRef {
     /// Converts a single log record or span. This is slow.
     pub fn of_row(row: &Rows) -> Self {
-        let stream = match row {
+        let records = match row {
             Rows::Metrics(_) => unreachable!("points are moved in series chunks"),
-            Rows::Logs(rows) => &rows[0].stream,
-            Rows::Traces(rows) => &rows[0].stream,
+            Rows::Logs(rows) => Records::of_logs(rows),
+            Rows::Traces(rows) => Records::of_spans(rows),
         };
-        let encode = |out: &mut Vec<u8>| super::encode(out, Effort::Fast, row, &[0]);
-        let chunk = single_row_page(row.signal(), stream, encode).record_chunk();
-        RecordRef { chunk: Rc::new(chunk.expect("the page was just encoded")), row: 0 }
+        RecordRef { chunk: MergedChunk::new(records.into_chunk()), row: 0 }
     }
 
     /// Returns the row as a list with one element. This is slow.
     pub fn materialize(&self) -> Rows {
-        let mut records = PageRecords::default();
-        records.push(self.clone());
-        let columns = records.gather(self.signal());
-        let encode = |out: &mut Vec<u8>| columns.encode(out, Effort::Fast, &[0]);
-        let page = single_row_page(self.signal(), self.stream(), encode);
-        page.read(&page.rows, &Projection::ALL).expect("the page was just encoded")
+        let mut page = PageRecords::default();
+        page.push(self.clone());
+        let columns = page.gather(self.signal());
+        records::materialize(self.signal(), &columns, std::slice::from_ref(self.stream()), &[0])
     }
 
     /// Returns true if both rows are known to be bitwise equal, without materializing them.
     pub fn is_identical(&self, other: &RecordRef) -> bool {
-        let [run, other_run] = [self, other].map(|record| record.chunk.run(record.row..record.row + 1));
+        let [run, other_run] =
+            [self, other].map(|record| record.chunk.records.run(record.row..record.row + 1));
         // The streams of segments are interned.
         Arc::ptr_eq(self.stream(), other.stream()) && run.is_identical(&other_run)
     }
@@ -189,16 +243,16 @@ impl RecordRef {
     /// Appends the fields of the row, except for its stream and its arrival time. Different fields yield different bytes.
     pub(super) fn put_fields(&self, out: &mut Vec<u8>) {
         let omitted = (self.signal() == Signal::Logs).then_some(logs::ARRIVAL);
-        self.chunk.table.put_row(&self.chunk.heap, self.row, omitted, out);
+        self.chunk.records.table.put_row(&self.chunk.records.heap, self.row, omitted, out);
     }
 
     pub fn signal(&self) -> Signal {
-        self.chunk.signal
+        self.chunk.records.signal
     }
 
     #[inline]
     pub fn stream(&self) -> &Arc<Stream> {
-        &self.chunk.streams[self.row]
+        self.chunk.records.stream(self.row)
     }
 
     /// Same as [`weight::of_record`] or [`weight::of_span`].
@@ -216,37 +270,22 @@ impl RecordRef {
     /// Returns whether this is a span with the status `error`.
     pub fn has_error(&self) -> bool {
         self.signal() == Signal::Traces
-            && values!(self.chunk.table, spans::STATUS_CODE, Integers)[self.row]
+            && values!(self.chunk.records.table, spans::STATUS_CODE, Integers)[self.row]
                 == u64::from(Span::STATUS_ERROR)
     }
 
     /// Returns whether this is a span with events.
     pub fn has_events(&self) -> bool {
         self.signal() == Signal::Traces
-            && values!(self.chunk.table, spans::EVENT_COUNT, Integers)[self.row] > 0
-    }
-}
-
-fn single_row_page(signal: Signal, stream: &Arc<Stream>, encode: impl FnOnce(&mut Vec<u8>)) -> OpenPage<'_> {
-    let mut bytes = Vec::new();
-    encode(&mut bytes);
-    OpenPage {
-        columns: PageColumns::Loaded(bytes.into()),
-        signal,
-        summary: None,
-        times: None,
-        stream_index: None,
-        streams: std::slice::from_ref(stream),
-        runs: None,
-        rows: Selection::all(1),
+            && values!(self.chunk.records.table, spans::EVENT_COUNT, Integers)[self.row] > 0
     }
 }
 
 /// The rows of a page that is being built.
 #[derive(Debug, Default)]
 pub struct PageRecords {
-    chunks: Vec<Rc<RecordChunk>>,
-    index_of: HashMap<*const RecordChunk, u32>,
+    chunks: Vec<Rc<MergedChunk>>,
+    index_of: HashMap<*const MergedChunk, u32>,
     rows: Vec<ChunkPosition>,
 }
 
@@ -262,7 +301,8 @@ impl PageRecords {
 
     /// Returns the columns of the rows, which must belong to `signal`.
     pub fn gather(&self, signal: Signal) -> RecordColumns<'_> {
-        let sources = Vec::from_iter(self.chunks.iter().map(|chunk| (&chunk.table, &chunk.heap)));
+        let sources =
+            Vec::from_iter(self.chunks.iter().map(|chunk| (&chunk.records.table, &chunk.records.heap)));
         chunk_table::gather(schema_of(signal), &sources, &self.rows)
     }
 }

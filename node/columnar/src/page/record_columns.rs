@@ -1,7 +1,6 @@
 //! The borrowed columns of log records or spans from which a page is encoded and indexed.
 
 use std::mem;
-use std::sync::Arc;
 
 use super::spans::{self, SpanId};
 use super::{bodies, logs, map_bodies, put_ids, write_page};
@@ -37,20 +36,6 @@ pub(super) enum Values<'a> {
     EventAttributes(FieldTableWriter<'a>),
     /// The concatenated list items of all rows.
     Table(RecordColumns<'a>),
-}
-
-impl<'a> Values<'a> {
-    pub(super) fn integers(values: impl Iterator<Item: Into<u64>>) -> Self {
-        Values::Integers(values.map(Into::into).collect())
-    }
-
-    pub(super) fn optional_integers(values: impl Iterator<Item = u64> + Clone) -> Self {
-        if values.clone().all(|value| value == 0) { Values::Omitted } else { Values::integers(values) }
-    }
-
-    pub(super) fn texts(values: impl Iterator<Item = &'a Arc<str>>) -> Self {
-        Values::Texts(values.map(|text| &**text).collect())
-    }
 }
 
 /// Returns the values of a column whose type the schema guarantees.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use foldhash::HashMap;
 
 use super::record_chunk::{FieldType, Schema};
-use super::record_columns::{RecordColumns, Values};
 use super::{Projection, attribute_table, lists, put_ids};
 use crate::attributes::{self, Blocks, FieldTable};
 use crate::column::gather::{self, Positions};
@@ -65,36 +64,6 @@ pub(super) fn leave_out(table: &mut Table<'_>, parts: &Projection<'_>) {
     if !parts.events {
         table.exclude(&[EVENT_COUNT, EVENTS, LINK_COUNT, LINKS]);
     }
-}
-
-/// Transposes rows into the columns of [`SCHEMA`].
-pub(super) fn columns(rows: &[SpanRow]) -> RecordColumns<'_> {
-    let spans = || rows.iter().map(|row| &row.span);
-    let duration = |span: &Span| span.end_time_unix_nano.wrapping_sub(span.start_time_unix_nano);
-    let columns = vec![
-        (TRACE_ID, Values::LongIds(spans().map(|span| span.trace_id).collect())),
-        (
-            SPAN_ID,
-            Values::SpanAndParentIds(spans().map(|span| [span.span_id, span.parent_span_id]).collect()),
-        ),
-        (TRACE_STATE, Values::texts(spans().map(|span| &span.trace_state))),
-        (FLAGS, Values::integers(spans().map(|span| span.flags))),
-        (NAME, Values::texts(spans().map(|span| &span.name))),
-        (KIND, Values::integers(spans().map(|span| span.kind))),
-        (START_TIME, Values::integers(spans().map(|span| span.start_time_unix_nano))),
-        (DURATION, Values::integers(spans().map(duration))),
-        (ATTRIBUTES, Values::Attributes(spans().map(|span| &span.attributes).collect())),
-        (DROPPED_ATTRIBUTES, Values::integers(spans().map(|span| span.dropped_attributes_count))),
-        (STATUS_MESSAGE, Values::texts(spans().map(|span| &span.status_message))),
-        (STATUS_CODE, Values::integers(spans().map(|span| span.status_code))),
-        (EVENT_COUNT, Values::integers(spans().map(|span| span.events.len() as u64))),
-        (DROPPED_EVENTS, Values::integers(spans().map(|span| span.dropped_events_count))),
-        (LINK_COUNT, Values::integers(spans().map(|span| span.links.len() as u64))),
-        (DROPPED_LINKS, Values::integers(spans().map(|span| span.dropped_links_count))),
-        (EVENTS, Values::Table(event_columns(&spans().flat_map(|span| &span.events).collect::<Vec<_>>()))),
-        (LINKS, Values::Table(link_columns(&spans().flat_map(|span| &span.links).collect::<Vec<_>>()))),
-    ];
-    RecordColumns { len: rows.len(), columns }
 }
 
 pub(super) type SpanId = [u8; 8];
@@ -221,17 +190,6 @@ pub(super) mod event {
     ];
 }
 
-fn event_columns<'a>(events: &[&'a SpanEvent]) -> RecordColumns<'a> {
-    let events = || events.iter().copied();
-    let columns = vec![
-        (event::TIME, Values::integers(events().map(|event| event.time_unix_nano))),
-        (event::NAME, Values::texts(events().map(|event| &event.name))),
-        (event::ATTRIBUTES, Values::Attributes(events().map(|event| &event.attributes).collect())),
-        (event::DROPPED_ATTRIBUTES, Values::integers(events().map(|event| event.dropped_attributes_count))),
-    ];
-    RecordColumns { len: events().len(), columns }
-}
-
 /// Returns the attributes of the `count` events of a page; `None` if they are in the table of events.
 pub(super) fn event_fields(page: &mut Table<'_>, count: usize) -> Result<Option<FieldTable>, FormatError> {
     if count == 0 { Ok(None) } else { FieldTable::read(page, Blocks::EVENT_ATTRIBUTES, count) }
@@ -287,19 +245,6 @@ pub(super) mod link {
         (DROPPED_ATTRIBUTES, FieldType::U32),
         (FLAGS, FieldType::U32),
     ];
-}
-
-fn link_columns<'a>(links: &[&'a SpanLink]) -> RecordColumns<'a> {
-    let links = || links.iter().copied();
-    let columns = vec![
-        (link::TRACE_ID, Values::LongIds(links().map(|link| link.trace_id).collect())),
-        (link::SPAN_ID, Values::ShortIds(links().map(|link| link.span_id).collect())),
-        (link::TRACE_STATE, Values::texts(links().map(|link| &link.trace_state))),
-        (link::ATTRIBUTES, Values::Attributes(links().map(|link| &link.attributes).collect())),
-        (link::DROPPED_ATTRIBUTES, Values::integers(links().map(|link| link.dropped_attributes_count))),
-        (link::FLAGS, Values::integers(links().map(|link| link.flags))),
-    ];
-    RecordColumns { len: links().len(), columns }
 }
 
 fn decode_links(mut table: Table<'_>, selection: &Selection) -> Result<Vec<SpanLink>, FormatError> {

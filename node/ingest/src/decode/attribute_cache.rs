@@ -1,100 +1,45 @@
 //! Decodes an attribute once per request. Its items repeat most attributes byte for byte, so a lookup replaces parsing,
-//! UTF-8 validation, redaction and allocation.
+//! UTF-8 validation, redaction and copying.
 
 use std::hash::BuildHasher;
-use std::ops::Range;
-use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use hashbrown::HashTable;
-use oteld_columnar::model::AnyValue;
+use oteld_columnar::attributes::AttributeCell;
 
 /// Maximum size of a cached `KeyValue` message. It is too short to reach the nesting limit, so it is valid in any item.
 const ENCODED_BYTES_MAX: usize = 160;
-/// The room for encoded attributes, per entry.
-const ENCODED_BYTES_TYPICAL: usize = 48;
-/// An upper bound on the size of the hash table, per entry.
-const INDEX_BYTES: usize = 8;
 
-/// The cache has one entry for this many bytes of the request. A request with too few repeats too little to need it.
-const REQUEST_BYTES_PER_ENTRY: usize = 256;
-const ENTRIES_MIN: usize = 64;
-const ENTRIES_MAX: usize = 8192;
+/// The cache has about one slot for this many bytes of the request.
+const REQUEST_BYTES_PER_SLOT: usize = 128;
+const SLOTS_MAX: usize = 8192;
 
-type Attribute = (Arc<str>, AnyValue);
+/// The protobuf encoding of an attribute, and its redacted form.
+pub(super) type Slot<'m> = Option<(&'m [u8], AttributeCell)>;
 
-/// Redacted attributes, by the protobuf encoding of their original. The cache is emptied when it is full.
-#[derive(Default)]
-pub(super) struct AttributeCache {
+/// Redacted attributes, by the protobuf encoding of their original. An attribute replaces the one in its slot.
+pub(super) struct AttributeCache<'m> {
     hasher: RandomState,
-    /// Indices into `entries`.
-    index: HashTable<u16>,
-    entries: Vec<Entry>,
-    encoded: Vec<u8>,
+    /// The length is a power of two.
+    slots: Vec<Slot<'m>>,
 }
 
-struct Entry {
-    encoded: Range<u32>,
-    attribute: Attribute,
-}
-
-impl Entry {
-    fn key<'a>(&self, encoded: &'a [u8]) -> &'a [u8] {
-        &encoded[self.encoded.start as usize..self.encoded.end as usize]
-    }
-}
-
-impl AttributeCache {
+impl<'m> AttributeCache<'m> {
     pub(super) fn for_request(request_bytes: usize) -> Self {
-        let capacity = (request_bytes / REQUEST_BYTES_PER_ENTRY).min(ENTRIES_MAX);
-        if capacity < ENTRIES_MIN {
-            return AttributeCache::default();
-        }
-        AttributeCache {
-            hasher: RandomState::default(),
-            index: HashTable::with_capacity(capacity),
-            entries: Vec::with_capacity(capacity),
-            encoded: Vec::with_capacity(capacity * ENCODED_BYTES_TYPICAL),
-        }
+        let slots = (request_bytes / REQUEST_BYTES_PER_SLOT).next_power_of_two().min(SLOTS_MAX);
+        AttributeCache { hasher: RandomState::default(), slots: vec![None; slots] }
     }
 
-    /// Returns the size of the cache without its strings, which it shares with rows. The size is constant.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.entries.capacity() * (size_of::<Entry>() + INDEX_BYTES) + self.encoded.capacity()
+        size_of_val(&self.slots[..])
     }
 
-    fn accepts(&self, encoded: &[u8]) -> bool {
-        self.entries.capacity() > 0 && encoded.len() <= ENCODED_BYTES_MAX
-    }
-
+    /// Returns the slot of the attribute whose original is `encoded`, or `None` if it is too long to be cached.
     #[inline]
-    pub(super) fn get(&self, encoded: &[u8]) -> Option<&Attribute> {
-        if !self.accepts(encoded) {
+    pub(super) fn slot(&mut self, encoded: &[u8]) -> Option<&mut Slot<'m>> {
+        if encoded.len() > ENCODED_BYTES_MAX {
             return None;
         }
-        let entry = |index: &u16| &self.entries[usize::from(*index)];
-        let is_match = |index: &u16| entry(index).key(&self.encoded) == encoded;
-        self.index.find(self.hasher.hash_one(encoded), is_match).map(|index| &entry(index).attribute)
-    }
-
-    /// Adds an attribute that the cache lacks, unless cloning it would allocate memory that the request is not charged for.
-    pub(super) fn insert(&mut self, encoded: &[u8], attribute: &Attribute) {
-        let allocates =
-            matches!(attribute.1, AnyValue::Bytes(_) | AnyValue::Array(_) | AnyValue::KeyValues(_));
-        if allocates || !self.accepts(encoded) {
-            return;
-        }
-        if self.entries.len() == self.entries.capacity()
-            || self.encoded.len() + encoded.len() > self.encoded.capacity()
-        {
-            self.index.clear();
-            self.entries.clear();
-            self.encoded.clear();
-        }
-        let rehash = |index: &u16| self.hasher.hash_one(self.entries[usize::from(*index)].key(&self.encoded));
-        self.index.insert_unique(self.hasher.hash_one(encoded), self.entries.len() as u16, rehash);
-        let start = self.encoded.len() as u32;
-        self.encoded.extend_from_slice(encoded);
-        self.entries.push(Entry { encoded: start..self.encoded.len() as u32, attribute: attribute.clone() });
+        let index = self.hasher.hash_one(encoded) as usize & (self.slots.len() - 1);
+        Some(&mut self.slots[index])
     }
 }

@@ -9,9 +9,6 @@ use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Strea
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};
 
-/// A longer list is not copied, because only one copy is charged to the memory budget.
-const BUFFERED_ATTRIBUTES_MAX: usize = 128;
-
 impl<'a> Decoder<'a> {
     /// Merges an `AnyValue` into `value`.
     pub(super) fn any_value(
@@ -89,18 +86,8 @@ impl<'a> Decoder<'a> {
         attributes: &mut Attributes,
         reader: Reader<'_>,
     ) -> Result<(), DecodeError> {
-        if let Some(attribute) = self.attribute_cache.get(reader.remaining()) {
-            self.ticket.charge(size_of_val(attribute))?;
-            attributes.0.push(attribute.clone());
-            return Ok(());
-        }
-        let position = attributes.len();
         let attribute = self.entry(reader)?;
-        self.push_attribute(attributes, attribute)?;
-        if let Some(redacted) = attributes.0.get(position) {
-            self.attribute_cache.insert(reader.remaining(), redacted);
-        }
-        Ok(())
+        self.push_attribute(attributes, attribute)
     }
 
     #[inline]
@@ -118,17 +105,6 @@ impl<'a> Decoder<'a> {
             }
         }
         Ok((self.string(name)?, value))
-    }
-
-    /// Moves the attributes of `buffer` into a list of their exact size, and keeps the buffer for the next item.
-    pub(super) fn finish_attributes(&mut self, mut buffer: Attributes) -> Attributes {
-        if buffer.len() > BUFFERED_ATTRIBUTES_MAX {
-            return buffer;
-        }
-        let mut attributes = Vec::with_capacity(buffer.len());
-        attributes.append(&mut buffer.0);
-        self.attributes = buffer;
-        Attributes(attributes)
     }
 
     /// Decodes a protobuf `Resource` message and merges it into `resource`.

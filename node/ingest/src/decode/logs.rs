@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use oteld_columnar::column::Scalar;
 use oteld_columnar::column::canonical::value_bytes;
-use oteld_columnar::model::{AnyValue, LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
+use oteld_columnar::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
+use oteld_columnar::page::{LogCells, RecordBuilder, Records};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
+use super::columns::{Columns, ROW_BYTES, WireValue};
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder, unknown};
@@ -16,8 +19,9 @@ const UID_ATTRIBUTE: &str = "log.record.uid";
 
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
 /// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request (ADR 59).
-pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Vec<LogRow>, DecodeError> {
-    let mut rows = Vec::new();
+pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Records, DecodeError> {
+    let mut columns = decoder.columns(Signal::Logs, reader.remaining().len())?;
+    let mut record = LogCells::default();
     let mut ordinal = 0;
     while let Some(key) = reader.key()? {
         if key.number != 1 {
@@ -30,43 +34,31 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                 ordinal = 0;
             }
             for item in items {
-                let mut record = decoder.log_record(item)?;
-                if matches!(record.body, AnyValue::Empty) && decoder.reject_unknown_record(item)? {
-                    ordinal += 1;
-                    continue;
+                decoder.log_record(&mut columns, &mut record, item)?;
+                let builder = &mut columns.builder;
+                if builder.value(record.body) != Scalar::EMPTY || !decoder.reject_unknown_record(item)? {
+                    decoder.identify(builder, stream.id, &mut record, ordinal);
+                    decoder.ticket.charge(ROW_BYTES)?;
+                    builder.push_log(&stream, &record);
                 }
-                let mut request = decoder.occurrence.id;
-                let mut row_ordinal = ordinal;
-                let time_unix_nano = record.effective_time_unix_nano();
-                if time_unix_nano != 0
-                    && record.attributes.get_str(UID_ATTRIBUTE).is_some_and(|id| !id.is_empty())
-                {
-                    (request, row_ordinal) = (content_id(stream.id, &record), 0);
-                }
-                if time_unix_nano == 0 {
-                    // The collector sets the observed time (OpenTelemetry logs data model, "Field:
-                    // `ObservedTimestamp`").
-                    record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
-                    request = decoder.occurrence.id_with_time();
-                    decoder.uses_arrival_time = true;
-                } else if !has_precise_observed_time(&record) {
-                    record.arrival_unix_nano = decoder.occurrence.arrived_unix_nano;
-                }
-                let row = LogRow { stream: stream.clone(), request, ordinal: row_ordinal, record };
-                decoder.push(&mut rows, row)?;
                 ordinal += 1;
             }
             Ok(())
         })?;
     }
-    Ok(rows)
+    columns.finish()
+}
+
+fn has_uid(builder: &RecordBuilder, record: &LogCells) -> bool {
+    let mut attributes = record.attributes.iter().map(|attribute| builder.attribute(*attribute));
+    let uid = attributes.find(|(key, _)| *key == UID_ATTRIBUTE).map(|(_, value)| builder.value(value));
+    matches!(uid, Some(Scalar::Text(uid)) if !uid.is_empty())
 }
 
 /// Hashes all fields of a record, so that a sender that reuses a uid loses no distinct record. The result does not depend
 /// on the encoding or on the order of the attributes.
-fn content_id(stream: StreamId, record: &LogRecord) -> RequestId {
+fn content_id(stream: StreamId, mut record: LogRecord) -> RequestId {
     let time_unix_nano = record.effective_time_unix_nano();
-    let mut record = record.clone();
     record.attributes.0.sort_by(|(a, _), (b, _)| a.cmp(b));
     // The id stands for the resource and the scope, which can be large.
     let bare = Arc::new(Stream { id: stream, resource: Arc::default(), scope: Arc::default() });
@@ -76,12 +68,32 @@ fn content_id(stream: StreamId, record: &LogRecord) -> RequestId {
 
 /// Returns whether the observed time is a separate reading of a clock that is finer than milliseconds. It then orders
 /// records with equal timestamps, and storing the arrival time would waste space.
-fn has_precise_observed_time(record: &LogRecord) -> bool {
+fn has_precise_observed_time(record: &LogCells) -> bool {
     let observed = record.observed_time_unix_nano;
     observed != record.time_unix_nano && !observed.is_multiple_of(1_000_000)
 }
 
 impl Decoder<'_> {
+    /// Sets the deduplication key of the record at `ordinal` in the request, and the times that come from its arrival.
+    fn identify(&mut self, builder: &RecordBuilder, stream: StreamId, record: &mut LogCells, ordinal: u32) {
+        record.request = self.occurrence.id;
+        record.ordinal = ordinal;
+        if record.time_unix_nano == 0 && record.observed_time_unix_nano == 0 {
+            // The collector sets the observed time (OpenTelemetry logs data model, "Field: `ObservedTimestamp`").
+            record.observed_time_unix_nano = self.occurrence.arrived_unix_nano;
+            record.request = self.occurrence.id_with_time();
+            self.uses_arrival_time = true;
+            return;
+        }
+        if has_uid(builder, record) {
+            record.request = content_id(stream, builder.materialize_log(record));
+            record.ordinal = 0;
+        }
+        if !has_precise_observed_time(record) {
+            record.arrival_unix_nano = self.occurrence.arrived_unix_nano;
+        }
+    }
+
     /// Rejects a record whose body is empty if the record or its body has only unknown fields. Returns whether it did.
     fn reject_unknown_record(&mut self, mut record: Reader<'_>) -> Result<bool, DecodeError> {
         if self.reject_if_unknown(&unknown::LOG_RECORD, record)? {
@@ -100,11 +112,16 @@ impl Decoder<'_> {
         Ok(false)
     }
 
-    fn log_record(&mut self, mut reader: Reader<'_>) -> Result<LogRecord, DecodeError> {
-        let empty = self.empty_string.clone();
-        let mut record =
-            LogRecord { severity_text: empty.clone(), event_name: empty, ..LogRecord::default() };
-        let mut attributes = std::mem::take(&mut self.attributes);
+    /// Replaces `record`, whose list of attributes is reused.
+    fn log_record<'m>(
+        &mut self,
+        columns: &mut Columns<'m>,
+        record: &mut LogCells,
+        mut reader: Reader<'m>,
+    ) -> Result<(), DecodeError> {
+        record.attributes.clear();
+        *record = LogCells { attributes: std::mem::take(&mut record.attributes), ..LogCells::default() };
+        let mut body = WireValue::default();
         let mut severity = 0;
         let mut trace_id = Some([0; 16]);
         let mut span_id = Some([0; 8]);
@@ -112,20 +129,19 @@ impl Decoder<'_> {
             match key.number {
                 1 => record.time_unix_nano = reader.fixed64(key)?,
                 2 => severity = reader.int32(key)?,
-                3 => record.severity_text = self.masked(reader.string(key)?)?,
-                5 => self.any_value(&mut record.body, reader.message(key)?)?,
-                6 => self.key_value(&mut attributes, reader.message(key)?)?,
+                3 => record.severity_text = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                5 => self.merge_value(&mut body, reader.message(key)?)?,
+                6 => self.add_key_value(columns, &mut record.attributes, reader.message(key)?)?,
                 7 => record.dropped_attributes_count = reader.uint32(key)?,
                 8 => record.flags = reader.fixed32(key)?,
                 9 => trace_id = id(reader.bytes(key)?),
                 10 => span_id = id(reader.bytes(key)?),
                 11 => record.observed_time_unix_nano = reader.fixed64(key)?,
-                12 => record.event_name = self.masked(reader.string(key)?)?,
+                12 => record.event_name = self.add_text(&mut columns.builder, reader.string(key)?)?,
                 _ => reader.skip(key)?,
             }
         }
-        self.redact_value(&mut record.body)?;
-        record.attributes = self.finish_attributes(attributes);
+        record.body = self.add_body(&mut columns.builder, body)?;
         let is_known = (0..=24).contains(&severity);
         record.severity_number = if is_known { severity as u8 } else { 0 };
         // According to opentelemetry-proto, an invalid id means that the record belongs to no trace.
@@ -137,10 +153,10 @@ impl Decoder<'_> {
             (Reason::ItemSpanId, span_id.is_none()),
         ] {
             if is_wrong {
-                self.rejects.add(reason, 0, &record.event_name);
+                self.rejects.add(reason, 0, columns.builder.text(record.event_name));
             }
         }
-        Ok(record)
+        Ok(())
     }
 }
 
@@ -165,9 +181,6 @@ mod tests {
             span_id: [4; 8],
             arrival_unix_nano: 5,
         };
-        assert_eq!(
-            format!("{:032x}", content_id(StreamId(6), &record).0),
-            "5c336f0975427f34636f6e74656e7402"
-        );
+        assert_eq!(format!("{:032x}", content_id(StreamId(6), record).0), "5c336f0975427f34636f6e74656e7402");
     }
 }

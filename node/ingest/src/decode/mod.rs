@@ -1,5 +1,5 @@
-//! Decodes OTLP requests into rows in a single pass over the protobuf bytes. JSON is transcoded to protobuf
-//! first. The labels of a series are decoded only if the series cache lacks it.
+//! Decodes OTLP requests in a single pass over the protobuf bytes: points into rows, and log records and spans into
+//! columns. JSON is transcoded to protobuf first. The labels of a series are decoded only if the series cache lacks it.
 //!
 //! Fields follow opentelemetry-proto 1.x. As in proto3, duplicate sub-messages are merged, duplicate scalars
 //! keep the last value, and unknown fields are skipped. Fields that the data model cannot represent are
@@ -26,6 +26,7 @@ mod wire;
 
 mod attribute_cache;
 mod attributes;
+mod columns;
 mod logs;
 mod loki;
 mod metrics;
@@ -40,14 +41,13 @@ mod unknown;
 
 use std::sync::Arc;
 
-use oteld_columnar::batch::{SeriesCache, SeriesLookup, SeriesRef};
-use oteld_columnar::model::{Attributes, RecentStrings, Rows, Signal, Tenant};
+use oteld_columnar::batch::{SeriesCache, SeriesLookup, WriteRows};
+use oteld_columnar::model::{RecentStrings, Signal, Tenant};
 use oteld_types::policy::Redactor;
 use thiserror::Error;
 
 use crate::admit::{AdmitError, Ticket};
 use crate::{Occurrence, Rejection};
-use attribute_cache::AttributeCache;
 pub use json::JsonError;
 use json::TranscodedRequest;
 pub use loki::{PushFormat, PushTimes, decode_loki_push};
@@ -61,7 +61,7 @@ pub use wire::{WireError, WireErrorKind};
 /// The decoded rows of a request, and a summary of the rejected items.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DecodedRequest {
-    pub rows: Rows<SeriesRef>,
+    pub rows: WriteRows,
     /// The number of rejected items, and the reasons.
     pub rejection: Option<Rejection>,
     /// Whether any log record or metric metadata had no timestamp and was assigned the arrival time.
@@ -134,12 +134,9 @@ struct Decoder<'a> {
     redactor: Option<&'a Redactor>,
     strings: RecentStrings,
     empty_string: Arc<str>,
-    attribute_cache: AttributeCache,
     series: SeriesLookup<'a>,
     /// The key of the series that is being decoded.
     series_key: SeriesKey,
-    /// An empty buffer for the attributes of a log record or span.
-    attributes: Attributes,
     ticket: &'a mut Ticket,
     rejects: Rejects,
     uses_arrival_time: bool,
@@ -151,17 +148,15 @@ impl<'a> Decoder<'a> {
         ticket: &'a mut Ticket,
     ) -> Self {
         let series = series_cache.lookup(tenant).with_salt(redactor.map_or(0, Redactor::fingerprint));
-        let (series_key, attributes, rejects) = Default::default();
+        let (series_key, rejects) = Default::default();
         Decoder {
             tenant,
             occurrence,
             redactor,
             strings: RecentStrings::default(),
             empty_string: "".into(),
-            attribute_cache: AttributeCache::default(),
             series,
             series_key,
-            attributes,
             ticket,
             rejects,
             uses_arrival_time: false,
@@ -171,20 +166,15 @@ impl<'a> Decoder<'a> {
     fn otlp(mut self, signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {
         let reader = Reader::new(message);
         self.reject_if_unknown(&unknown::otlp_request(signal), reader)?;
-        // The series cache already saves decoding the attributes of points.
-        if signal != Signal::Metrics {
-            self.attribute_cache = AttributeCache::for_request(message.len());
-            self.ticket.charge(self.attribute_cache.memory_bytes())?;
-        }
         let rows = match signal {
-            Signal::Metrics => Rows::Metrics(metrics::decode(&mut self, reader)?),
-            Signal::Logs => Rows::Logs(logs::decode(&mut self, reader)?),
-            Signal::Traces => Rows::Traces(traces::decode(&mut self, reader)?),
+            Signal::Metrics => WriteRows::Points(metrics::decode(&mut self, reader)?),
+            Signal::Logs => WriteRows::Records(logs::decode(&mut self, reader)?),
+            Signal::Traces => WriteRows::Records(traces::decode(&mut self, reader)?),
         };
         self.finish(rows)
     }
 
-    fn finish(self, rows: Rows<SeriesRef>) -> Result<DecodedRequest, DecodeError> {
+    fn finish(self, rows: WriteRows) -> Result<DecodedRequest, DecodeError> {
         // A JSON error explains more, because an item that the transcoder removed leaves its container without content.
         if rows.is_empty()
             && let Some(unknown) = self.rejects.description(Reason::Unknown)

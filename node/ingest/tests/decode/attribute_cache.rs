@@ -1,9 +1,7 @@
-//! Tests that the attribute cache, which only large requests use, does not change their rows.
+//! Tests that the attribute cache, whose size depends on the request, does not change their rows.
 
-use std::sync::Arc;
-
-use oteld_columnar::batch::SeriesCache;
-use oteld_columnar::model::{AnyValue, RequestId, Rows, Signal, SpanRow, Tenant};
+use oteld_columnar::batch::{SeriesCache, WriteRows};
+use oteld_columnar::model::{RequestId, Rows, Signal, SpanRow, Tenant};
 use oteld_env::Random;
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
@@ -27,16 +25,23 @@ fn span(attributes: impl IntoIterator<Item = (String, Vec<u8>)>) -> Vec<u8> {
     field(2, span)
 }
 
-fn decode(spans: &[Vec<u8>], redactor: Option<&Redactor>) -> Vec<SpanRow> {
+fn decode_request(request: &[u8], redactor: Option<&Redactor>) -> WriteRows {
     let context = DecodeContext {
         tenant: &Tenant::default(),
         occurrence: Occurrence { id: RequestId(1), arrived_unix_nano: 1 },
         series_cache: &SeriesCache::new(0),
         redactor,
     };
-    let request = field(1, field(2, spans.concat()));
     let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
-    match decode_protobuf(Signal::Traces, context, &request, ticket).map(|decoded| decoded.rows) {
+    decode_protobuf(Signal::Traces, context, request, ticket).expect("a valid request").rows
+}
+
+fn request(spans: &[Vec<u8>]) -> Vec<u8> {
+    field(1, field(2, spans.concat()))
+}
+
+fn decode(spans: &[Vec<u8>], redactor: Option<&Redactor>) -> Vec<SpanRow> {
+    match decode_request(&request(spans), redactor).materialize() {
         Ok(Rows::Traces(rows)) if rows.len() == spans.len() => rows,
         other => panic!("expected {} spans, got {other:?}", spans.len()),
     }
@@ -63,7 +68,7 @@ fn spans_decode_alike_in_small_and_large_requests() {
     let random = Random::from_seed(1);
     let [drop, hash, mask] = ["key0", "key1", "3"].map(|pattern| [pattern.to_owned()].into());
     let redactor = Redactor::new(&RedactionRules { drop, hash, mask }, HashKey::default(), "").unwrap();
-    // The values fit, exceed the cache's entries, exceed its bytes, and are too long for it.
+    // The values fit, evict each other, are almost too long for the cache, and are too long.
     for (count, width) in [(5, 1), (500, 1), (500, 140), (5, 200)] {
         let attribute = |_| (format!("key{}", random.in_range(0..4)), random_value(&random, count, width));
         let spans = Vec::from_iter((0..1000).map(|_| span((0..6).map(attribute))));
@@ -75,8 +80,9 @@ fn spans_decode_alike_in_small_and_large_requests() {
 }
 
 #[test]
-fn a_repeated_attribute_is_allocated_once() {
-    let rows = decode(&vec![span([("agent".to_owned(), field(1, "a".repeat(100)))]); 1000], None);
-    let Some(AnyValue::String(text)) = rows[0].span.attributes.get("agent") else { panic!("{:?}", rows[0]) };
-    assert_eq!(Arc::strong_count(text), rows.len());
+fn spans_and_their_attributes_need_no_allocations_of_their_own() {
+    let attributes = |number: u32| (0..8).map(move |key| (format!("key{key}"), field(1, number.to_string())));
+    let request = request(&Vec::from_iter((0..5000).map(|number| span(attributes(number)))));
+    let allocations = allocation_counter::measure(|| assert_eq!(decode_request(&request, None).len(), 5000));
+    assert!(allocations.count_total < 500, "{allocations:?}");
 }

@@ -29,7 +29,7 @@ fn decode(
     };
     let decoded =
         decode_loki_push(format, context, None, body, &mut Admission::new(AdmitOptions::default()).ticket())?;
-    let Rows::Logs(rows) = decoded.rows else { panic!("not logs") };
+    let Rows::Logs(rows) = decoded.rows.materialize().unwrap() else { panic!("not logs") };
     Ok((rows, decoded.rejection.map_or(0, |rejection| rejection.rejected)))
 }
 

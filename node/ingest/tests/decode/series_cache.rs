@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
-use oteld_columnar::batch::{Batch, PartRows, SeriesCache, SeriesRef};
+use oteld_columnar::batch::{Batch, PartRows, SeriesCache, WriteRows};
 use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Split, Splits, Tenant};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
@@ -75,7 +75,7 @@ impl Front {
         }
     }
 
-    fn decode(&self, message: &[u8]) -> Rows<SeriesRef> {
+    fn decode(&self, message: &[u8]) -> WriteRows {
         let occurrence = Occurrence { id: RequestId(1), arrived_unix_nano: 1 };
         let context = DecodeContext {
             redactor: self.redactor.as_ref(),

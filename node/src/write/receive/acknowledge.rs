@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::USER_AGENT;
 use http::request::Parts;
-use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::batch::{SeriesRef, WriteRows};
 use oteld_columnar::model::{MetricRow, Rows, Signal, service_name};
 
 use super::ReceiveState;
@@ -56,17 +56,16 @@ fn client(head: &Parts) -> String {
 }
 
 /// Returns the service of the row at `index`; empty if it has none.
-pub(super) fn service_at(rows: &Rows<SeriesRef>, index: usize) -> String {
+pub(super) fn service_at(rows: &WriteRows, index: usize) -> String {
     match rows {
-        Rows::Metrics(rows) => service_of_point(rows[index].clone()),
-        Rows::Logs(rows) => service_name(&rows[index].stream.resource).to_owned(),
-        Rows::Traces(rows) => service_name(&rows[index].stream.resource).to_owned(),
+        WriteRows::Points(rows) => service_of_point(rows[index].clone()),
+        WriteRows::Records(records) => service_name(&records.stream(index).resource).to_owned(),
     }
 }
 
 /// Returns the service of a point. Decodes the labels of its series if they are cached.
 pub(super) fn service_of_point(row: MetricRow<SeriesRef>) -> String {
-    match Rows::Metrics(vec![row]).materialize() {
+    match WriteRows::Points(vec![row]).materialize() {
         Ok(Rows::Metrics(rows)) => service_name(&rows[0].series.resource).to_owned(),
         _ => String::new(),
     }

@@ -5,7 +5,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use oteld_columnar::model::{LogRow, Rows, SpanRow};
+use oteld_columnar::batch::WriteRows;
+use oteld_columnar::model::Signal;
+use oteld_columnar::page::{LogKey, SpanKey};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of slots, of 8 bytes each. An item replaces the one in its slot.
@@ -22,17 +24,17 @@ impl Default for RecentItems {
 
 impl RecentItems {
     /// Hashes the deduplication keys of the spans, and of the log records with content ids. Their streams cover the tenant.
-    pub(super) fn hashes<S>(rows: &Rows<S>) -> Vec<u64> {
-        let of_record = |row: &LogRow| Some(row.request.content_hash()? ^ u64::from(row.ordinal));
-        let of_span = |SpanRow { stream, span }: &SpanRow| {
-            let seed = stream.id.0 as u64 ^ u64::from(span.kind);
-            xxh3_64_with_seed(&span.span_id, xxh3_64_with_seed(&span.trace_id, seed))
-        };
-        match rows {
-            Rows::Metrics(_) => Vec::new(),
-            Rows::Logs(rows) => rows.iter().filter_map(of_record).collect(),
-            Rows::Traces(rows) => rows.iter().map(of_span).collect(),
+    pub(super) fn hashes(rows: &WriteRows) -> Vec<u64> {
+        let WriteRows::Records(records) = rows else { return Vec::new() };
+        if records.signal() == Signal::Logs {
+            let hash = |key: LogKey| Some(key.request.content_hash()? ^ u64::from(key.ordinal));
+            return records.log_keys().filter_map(hash).collect();
         }
+        let hash = |(index, key): (usize, SpanKey)| {
+            let seed = records.stream(index).id.0 as u64 ^ u64::from(key.kind);
+            xxh3_64_with_seed(&key.span_id, xxh3_64_with_seed(&key.trace_id, seed))
+        };
+        records.span_keys().enumerate().map(hash).collect()
     }
 
     /// Inserts the hashes of durable items, and returns how many were present.

@@ -9,7 +9,8 @@ use axum::extract::{Request, State};
 use axum::routing::post;
 use http::HeaderMap;
 use oteld_api::import::{BLOCK_RECORDS, IMPORT_PATH, RECORD_OFFSET_HEADER};
-use oteld_columnar::model::{LogRow, RequestId, Signal, value_text};
+use oteld_columnar::model::{RequestId, Signal};
+use oteld_columnar::page::{LogKey, Records};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::failure::Failure;
@@ -41,27 +42,27 @@ pub(super) fn record_offset(headers: &HeaderMap) -> Result<Option<u32>, Failure>
     }
 }
 
-/// Identifies `rows` as the records from `offset` of the block with the id `block`. Returns the id of the request, which
+/// Identifies `records` as those from `offset` of the block with the id `block`. Returns the id of the request, which
 /// differs between ranges but keeps the low bits that select the shard (PROTOCOL, failure 8).
 pub(super) fn identify(
-    rows: &mut [LogRow],
+    records: &mut Records,
     block: RequestId,
     offset: u32,
     digest: u64,
 ) -> Result<RequestId, Failure> {
-    for row in rows {
-        let position = offset.saturating_add(row.ordinal);
-        let time = row.record.time_unix_nano;
+    let rows = Vec::from_iter(records.log_keys().zip(records.log_times_unix_nano()));
+    for (index, (key, time)) in rows.into_iter().enumerate() {
+        let position = offset.saturating_add(key.ordinal);
         if position >= BLOCK_RECORDS || time == 0 {
             return Err(Failure::invalid(format!(
                 "with {RECORD_OFFSET_HEADER}, a log record needs a time_unix_nano and a position below {BLOCK_RECORDS}"
             )));
         }
-        let body = value_text(&row.record.body);
+        let body = records.log_body(index).text();
         let first_line = body.split('\n').next().unwrap_or_default();
-        let hash = xxh3_64_with_seed(first_line.as_bytes(), time ^ row.stream.id.0 as u64);
-        (row.request, row.ordinal) =
-            (block, position << HASH_BITS | (hash >> (u64::BITS - HASH_BITS)) as u32);
+        let hash = xxh3_64_with_seed(first_line.as_bytes(), time ^ records.stream(index).id.0 as u64);
+        let ordinal = position << HASH_BITS | (hash >> (u64::BITS - HASH_BITS)) as u32;
+        records.set_log_key(index, LogKey { request: block, ordinal });
     }
     Ok(RequestId(block.0 ^ u128::from(xxh3_64_with_seed(&offset.to_le_bytes(), digest)) << 64))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oteld_columnar::model::{Rows, Window};
+use oteld_columnar::model::{Signal, Window};
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::Ticket;
 use oteld_ingest::decode::PushTimes;
@@ -60,18 +60,16 @@ impl LogWrite<'_> {
     pub(super) async fn run(mut self) -> Result<IngestOutcome, Failure> {
         let PreparedWrite { request, occurrence, .. } = self.prepared.as_ref().expect("the body is decoded");
         let first = *occurrence;
-        let push_times = match &request.rows {
-            Rows::Logs(rows) if self.export.protocol.is_loki() => Some(PushTimes::of(rows)),
-            _ => None,
-        };
+        let pushed = request.rows.records(Signal::Logs).filter(|_| self.export.protocol.is_loki());
+        let push_times = pushed.map(PushTimes::of);
         if self.export.idempotency_key.is_some() || push_times == Some(PushTimes::Precise) {
             return Ok(self.write(first, true).await?.0);
         }
-        let is_dated = |row: usize| request.rows.event_time_unix_nano(row) != first.arrived_unix_nano;
+        let is_dated = request.rows.event_times_unix_nano().any(|time| time != first.arrived_unix_nano);
         let now = Instant::now();
         let mut attempt = self.state.retry_detector.begin(Arrival {
             body: first.id,
-            has_timestamps: push_times != Some(PushTimes::OneSecond) && (0..request.rows.len()).any(is_dated),
+            has_timestamps: push_times != Some(PushTimes::OneSecond) && is_dated,
             began: now.checked_sub(request.age).unwrap_or(now),
             client: self.export.client.clone(),
         });
@@ -124,9 +122,9 @@ impl LogWrite<'_> {
         let request = &prepared.request;
         let now = prepared.occurrence.arrived_unix_nano;
         // Replicas index a part by the window of its earliest row, which may have the earlier arrival time.
-        let times = (0..request.rows.len()).map(|row| request.rows.event_time_unix_nano(row));
         let nearby = [now.saturating_sub(Window::NANOS), now.saturating_add(Window::NANOS)];
-        let windows: BTreeSet<Window> = times.chain(nearby).map(Window::of).collect();
+        let windows: BTreeSet<Window> =
+            request.rows.event_times_unix_nano().chain(nearby).map(Window::of).collect();
         let stored = self.state.ingest.stored_digests(request, &windows).await?;
         Ok(stored.into_iter().filter_map(|stored| time_in_digest(stored, request.digest, now)).min())
     }

@@ -8,7 +8,7 @@ use axum::routing::post;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use oteld_columnar::model::{RequestId, Rows, Signal};
+use oteld_columnar::model::{RequestId, Signal};
 use oteld_ingest::admit::Ticket;
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, PushFormat, decode_loki_push};
 
@@ -114,9 +114,9 @@ impl Export {
 impl PreparedWrite {
     /// Counts the pushed entries that have no valid timestamp.
     pub(super) fn undated_entries(&self) -> u64 {
-        match &self.request.rows {
-            Rows::Logs(rows) if self.uses_arrival_time => {
-                rows.iter().filter(|row| row.record.time_unix_nano == 0).count() as u64
+        match self.request.rows.records(Signal::Logs) {
+            Some(records) if self.uses_arrival_time => {
+                records.log_times_unix_nano().filter(|time| *time == 0).count() as u64
             }
             _ => 0,
         }

@@ -25,9 +25,9 @@ use std::time::Duration;
 use ::http::HeaderMap;
 use ::http::request::Parts;
 use bytes::Bytes;
-use oteld_columnar::batch::SeriesCache;
+use oteld_columnar::batch::{SeriesCache, WriteRows};
 use oteld_columnar::model::identity::{records_id_of, request_id_of, request_id_of_key};
-use oteld_columnar::model::{RequestId, Rows, Signal, Tenant};
+use oteld_columnar::model::{RequestId, Signal, Tenant};
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_ingest::admit::{Admission, Ticket};
 use oteld_ingest::decode::{self, DecodeContext, RemoteWriteOptions, WrittenCounts};
@@ -360,8 +360,8 @@ impl Export {
             Discard { reason: DiscardReason::InvalidItem, items: rejected, service, message }
         }));
         let mut ingested = IngestOutcome { accepted, discards, written: None };
-        let id = match (self.record_offset, &mut decoded.rows) {
-            (Some(offset), Rows::Logs(rows)) => import::identify(rows, id, offset, digest)?,
+        let id = match (self.record_offset, decoded.rows.records_mut(Signal::Logs)) {
+            (Some(offset), Some(records)) => import::identify(records, id, offset, digest)?,
             _ => id,
         };
         let mut id = match times::validate(&mut decoded.rows, times, clocks)? {
@@ -380,7 +380,7 @@ impl Export {
             let arrived = if decoded.uses_arrival_time { occurrence.arrived_unix_nano } else { 0 };
             variant ^= self.remote_write.fingerprint() ^ arrived;
         }
-        if let (Some(permit), Rows::Metrics(rows)) = (&self.permit, &mut decoded.rows)
+        if let (Some(permit), WriteRows::Points(rows)) = (&self.permit, &mut decoded.rows)
             && let Some(ExcessPoints { points, first, hash, message }) = permit.limit_series(rows)
         {
             let service = service_of_point(first);
@@ -421,12 +421,12 @@ impl Export {
 }
 
 /// Returns the index of the first row that is older than the retention floor, and the number of such rows.
-fn expired<S>(rows: &Rows<S>, floor_unix_nano: u64) -> Option<(usize, u64)> {
+fn expired(rows: &WriteRows, floor_unix_nano: u64) -> Option<(usize, u64)> {
     if floor_unix_nano == 0 {
         return None;
     }
-    let mut expired = (0..rows.len()).filter(|index| rows.event_time_unix_nano(*index) < floor_unix_nano);
-    Some((expired.next()?, 1 + expired.count() as u64))
+    let mut expired = rows.event_times_unix_nano().enumerate().filter(|(_, time)| *time < floor_unix_nano);
+    Some((expired.next()?.0, 1 + expired.count() as u64))
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Failure> {

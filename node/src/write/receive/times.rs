@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use oteld_columnar::batch::SeriesRef;
-use oteld_columnar::model::{RequestId, Rows, Window};
+use oteld_columnar::batch::WriteRows;
+use oteld_columnar::model::{RequestId, Window};
 use oteld_env::Clock;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -73,7 +73,7 @@ impl OutOfRangeItems {
 /// Removes items with timestamps outside the range in `times`. Fails if the remaining items span too many
 /// time windows.
 pub(super) fn validate(
-    rows: &mut Rows<SeriesRef>,
+    rows: &mut WriteRows,
     times: Option<&EventTimes>,
     clocks: Clocks,
 ) -> Result<Option<OutOfRangeItems>, Failure> {
@@ -83,7 +83,7 @@ pub(super) fn validate(
     };
     let mut windows = BTreeSet::new();
     let mut last = None;
-    for window in (0..rows.len()).map(|index| Window::of(rows.event_time_unix_nano(index))) {
+    for window in rows.event_times_unix_nano().map(Window::of) {
         if last.replace(window) != Some(window) {
             windows.insert(window);
         }
@@ -98,18 +98,19 @@ pub(super) fn validate(
 }
 
 fn remove_out_of_range(
-    rows: &mut Rows<SeriesRef>,
+    rows: &mut WriteRows,
     times: &EventTimes,
     clocks: Clocks,
 ) -> Result<Option<OutOfRangeItems>, Failure> {
     let now = clocks.unix_nano;
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     let accepted = now.saturating_sub(nanos(times.past_max))..=now.saturating_add(nanos(times.future_max));
-    let is_strange = |index: &usize| !accepted.contains(&rows.event_time_unix_nano(*index));
-    let strange: Vec<usize> = (0..rows.len()).filter(is_strange).collect();
+    let is_strange = |(_, time): &(usize, u64)| !accepted.contains(time);
+    let (strange, strange_times): (Vec<usize>, Vec<u64>) =
+        rows.event_times_unix_nano().enumerate().filter(is_strange).unzip();
     let Some(first) = strange.first().copied() else { return Ok(None) };
     // Only future timestamps are in doubt: an item too old for a slow clock is too old for a correct one.
-    if clocks.is_behind() && strange.iter().any(|index| rows.event_time_unix_nano(*index) > now) {
+    if clocks.is_behind() && strange_times.iter().any(|time| *time > now) {
         let behind = Duration::from_nanos(clocks.agreed_unix_nano - now).as_secs_f64() / 3600.0;
         return Err(Failure::unavailable(format!(
             "this node's clock is {behind:.1} hours behind the cluster time, so it cannot validate \
@@ -118,7 +119,7 @@ fn remove_out_of_range(
     }
 
     // Explain only the first rejected item. A timestamp in the wrong unit is a common cause.
-    let time = rows.event_time_unix_nano(first);
+    let time = strange_times[0];
     let (distance, direction, key) = if time > now {
         (time - now, "ahead of", "ingest.clock_skew_max")
     } else {
@@ -147,6 +148,7 @@ fn remove_out_of_range(
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::model::Rows;
     use oteld_columnar::model::sample::Sample;
     use oteld_columnar::model::{Signal, Tenant};
     use oteld_env::Random;
@@ -156,7 +158,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     /// Generates one log record for each timestamp.
-    fn logs(times: impl IntoIterator<Item = u64>) -> Rows<SeriesRef> {
+    fn logs(times: impl IntoIterator<Item = u64>) -> WriteRows {
         let random = Random::from_seed(1);
         let mut all = Vec::new();
         for time in times {
@@ -165,7 +167,7 @@ mod tests {
             let Rows::Logs(rows) = sample.rows(&random, Signal::Logs, 1) else { unreachable!() };
             all.extend(rows);
         }
-        Rows::Logs(all)
+        Rows::Logs(all).into()
     }
 
     #[test]
@@ -177,7 +179,7 @@ mod tests {
         let judge = |all: &[u64]| {
             let mut rows = logs(all.iter().copied());
             let strange = super::validate(&mut rows, Some(&times), clocks).map_err(|failure| failure.message);
-            let left = (0..rows.len()).map(|index| rows.event_time_unix_nano(index)).collect::<Vec<_>>();
+            let left = Vec::from_iter(rows.event_times_unix_nano());
             (left, strange.unwrap())
         };
         let good = [now, now - 29 * day, now + day / 2];

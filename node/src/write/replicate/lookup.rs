@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig};
-use oteld_columnar::model::{LogRow, Rows, Shard, Window};
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_rpc::node::FindLogsRequest;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,11 +26,11 @@ pub(super) async fn stored_digests(
 ) -> Result<BTreeSet<u64>, WriteError> {
     let mut digests = BTreeSet::new();
     // Without a shard map, the write that follows reports the error.
-    let (Rows::Logs(rows), Some(splits)) = (&request.rows, view.splits()) else { return Ok(digests) };
-    let shard_of = |row: &LogRow| {
-        splits.at(row.record.effective_time_unix_nano()).shard_of_log(row.stream.id, request.id)
+    let (Some(records), Some(splits)) = (request.rows.records(Signal::Logs), view.splits()) else {
+        return Ok(digests);
     };
-    let shards: BTreeSet<Shard> = rows.iter().map(shard_of).collect();
+    let shard_of = |(index, time)| splits.at(time).shard_of_log(records.stream(index).id, request.id);
+    let shards: BTreeSet<Shard> = records.event_times_unix_nano().enumerate().map(shard_of).collect();
     let configs: Vec<ShardConfig> = shards.into_iter().filter_map(|shard| view.shard_config(shard)).collect();
     let members: BTreeSet<Member> = configs.iter().flat_map(ShardConfig::members).collect();
     let find = |member: Member| {

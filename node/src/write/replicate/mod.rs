@@ -15,7 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::ClusterState;
-use oteld_columnar::batch::{PartRows, SeriesCache, SeriesRef};
+use oteld_columnar::batch::{PartRows, SeriesCache, WriteRows};
 use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::{Env, Stage};
 use oteld_ingest::route::{route, route_restored};
@@ -43,7 +43,7 @@ pub struct Replicator {
 
 /// A request's rows for one replica set, split into one part per shard.
 struct ReplicaSetWrite {
-    parts: Vec<PartRows<SeriesRef>>,
+    parts: Vec<PartRows<WriteRows>>,
     /// The shard configuration for each element of `parts`, in the same order.
     entries: Vec<ShardConfig>,
     /// Size of the entire request in bytes, used as an upper bound on the size of this write.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::shard_map::{Member, ShardConfig, Tally};
-use oteld_columnar::batch::{Batch, PartRows, SeriesRef};
+use oteld_columnar::batch::{Batch, PartRows, WriteRows};
 use oteld_columnar::model::{Shard, Signal};
 use oteld_env::Backoff;
 use oteld_rpc::node::part_reply::Outcome;
@@ -103,7 +103,7 @@ impl<'a> QuorumWrite<'a> {
     pub(super) async fn new(replicas: &'a ReplicaClients, signal: Signal, waiting: Vec<QueuedWrite>) -> Self {
         let begun = Instant::now();
         let deadline = waiting.iter().map(|waiting| waiting.deadline).max().unwrap_or(begun);
-        let mut parts: Vec<(PartRows<SeriesRef>, ShardConfig, usize)> = Vec::new();
+        let mut parts: Vec<(PartRows<WriteRows>, ShardConfig, usize)> = Vec::new();
         let mut requests = Vec::with_capacity(waiting.len());
         for (request, waiting) in waiting.into_iter().enumerate() {
             let ReplicaSetWrite { parts: set_write, entries, .. } = waiting.set_write;

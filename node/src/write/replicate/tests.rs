@@ -29,7 +29,7 @@ fn request(signal: Signal) -> WriteRequest {
     let tenant = Tenant::default();
     let id = RequestId(1);
     let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..2, request: id };
-    let rows = sample.rows(&Random::from_seed(1), signal, 100).convert();
+    let rows = sample.rows(&Random::from_seed(1), signal, 100).into();
     WriteRequest { tenant, id, digest: 0, bytes: 1_000, age: Duration::ZERO, restored: None, rows }
 }
 

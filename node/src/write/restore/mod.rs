@@ -251,7 +251,7 @@ impl Restore {
             bytes: bytes as usize,
             age: Duration::ZERO,
             restored,
-            rows: rows.convert(),
+            rows: rows.into(),
         };
         let (request, deleted) =
             remove_deleted(&self.env.tasks, &*self.ingest, request, selection.written.clone()).await?;
@@ -281,7 +281,7 @@ fn shard_of_group(segment: &Segment, group: &Group, selection: &Selection, split
     equivalent_shard(source, group.shard, splits.at(segment.info().min_time_unix_nano)).or_else(|| {
         let mut shards = BTreeSet::new();
         for page in group.pages.clone() {
-            let keys = segment.page_keys(page).ok()?.convert();
+            let keys = segment.page_keys(page).ok()?.into();
             shards.extend(route_restored(&group.tenant, source, group.shard, splits, keys).into_keys());
             if shards.len() > 1 {
                 return None;

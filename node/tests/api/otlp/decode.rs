@@ -187,7 +187,7 @@ fn untimed_log_records_get_their_arrival_time() {
     let timed = nested(2, &[9, 1, 0, 0, 0, 0, 0, 0, 0]);
     let request = |records: &[&[u8]]| nested(1, &nested(2, &records.concat()));
     let decoded = decode(Signal::Logs, &request(&[&timeless, &timed])).unwrap();
-    let Rows::Logs(rows) = &decoded.rows else { panic!("not logs") };
+    let Rows::Logs(rows) = &decoded.rows.materialize().unwrap() else { panic!("not logs") };
     let times = rows.iter().map(|row| (row.ordinal, row.record.effective_time_unix_nano()));
     assert_eq!(times.collect::<Vec<_>>(), [(0, REQUEST.arrived_unix_nano), (1, 1)]);
     assert!(decoded.uses_arrival_time && decoded.rejection.is_none());
@@ -250,6 +250,21 @@ fn a_message_of_empty_elements_cannot_outgrow_the_memory_limit() {
     let request_bytes_max = 8 * message.len();
     assert_eq!(refused, Err(DecodeError::Admit(AdmitError::TooLargeDecoded { request_bytes_max })));
     assert!(admission.snapshot().used_bytes <= request_bytes_max as u64);
+}
+
+#[test]
+fn repeated_nested_attributes_cannot_outgrow_the_memory_limit() {
+    let array = nested(5, &[0x0a, 0x00].repeat(64));
+    let attribute = nested(6, &[nested(1, b"k"), nested(2, &array)].concat());
+    let time = [9_u8, 1, 0, 0, 0, 0, 0, 0, 0];
+    let record = nested(2, &[&time[..], &attribute].concat());
+    let message = nested(1, &nested(2, &record.repeat(10_000)));
+    let admission =
+        Admission::new(AdmitOptions { message_bytes_max: message.len(), ..AdmitOptions::default() });
+    let mut ticket = admission.ticket();
+    let refused = oracle::uncached(|context| decode_protobuf(Signal::Logs, context, &message, &mut ticket));
+    let request_bytes_max = 8 * message.len();
+    assert_eq!(refused.err(), Some(DecodeError::Admit(AdmitError::TooLargeDecoded { request_bytes_max })));
 }
 
 /// Guards against quadratic cost: rehashing the resource for every scope would read 160 GB in this test.

@@ -57,7 +57,7 @@ pub(crate) fn expected(signal: Signal, message: &[u8]) -> WriteRequest {
         bytes: message.len(),
         age,
         restored: None,
-        rows: rows.convert(),
+        rows: rows.into(),
     }
 }
 

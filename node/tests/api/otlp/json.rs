@@ -18,7 +18,7 @@ use crate::otlp::server::{Server, gzip};
 fn decode(signal: Signal, text: &str) -> Result<DecodedRequest, DecodeError> {
     let admission = Admission::new(AdmitOptions::default());
     oracle::uncached(|context| decode_json(signal, context, text.as_bytes(), &mut admission.ticket()))
-        .map(|decoded| DecodedRequest { rows: without_fingerprints(decoded.rows), ..decoded })
+        .map(|decoded| DecodedRequest { rows: without_fingerprints(&decoded.rows), ..decoded })
 }
 
 fn decode_wire(signal: Signal, message: &[u8]) -> DecodedRequest {
@@ -26,13 +26,15 @@ fn decode_wire(signal: Signal, message: &[u8]) -> DecodedRequest {
     let decoded =
         oracle::uncached(|context| decode_protobuf(signal, context, message, &mut admission.ticket()))
             .unwrap();
-    DecodedRequest { rows: without_fingerprints(decoded.rows), ..decoded }
+    DecodedRequest { rows: without_fingerprints(&decoded.rows), ..decoded }
 }
 
 /// Decodes one JSON log record by wrapping it in a request.
 fn log_record(record: &str) -> oteld_columnar::model::LogRecord {
     let text = format!(r#"{{"resourceLogs":[{{"scopeLogs":[{{"logRecords":[{record}]}}]}}]}}"#);
-    let Rows::Logs(mut rows) = decode(Signal::Logs, &text).unwrap().rows else { panic!("not logs") };
+    let Rows::Logs(mut rows) = decode(Signal::Logs, &text).unwrap().rows.materialize().unwrap() else {
+        panic!("not logs")
+    };
     assert_eq!(rows.len(), 1, "{text}");
     rows.remove(0).record
 }
@@ -188,7 +190,9 @@ fn duplicate_arrays_and_data_of_other_signals_are_not_lost_silently() {
 fn nan_point_is_kept() {
     let text = r#"{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","gauge":{"dataPoints":[
         {"timeUnixNano":"1","asDouble":"NaN"}]}}]}]}]}"#;
-    let Rows::Metrics(rows) = decode(Signal::Metrics, text).unwrap().rows else { panic!("not metrics") };
+    let Rows::Metrics(rows) = decode(Signal::Metrics, text).unwrap().rows.materialize().unwrap() else {
+        panic!("not metrics")
+    };
     assert!(matches!(rows[0].point.value, PointValue::Double(value) if value.is_nan()));
 }
 
@@ -205,7 +209,9 @@ fn integer_beyond_64_bits_becomes_a_double() {
             r#"{{"resourceMetrics":[{{"scopeMetrics":[{{"metrics":[{{"name":"m","gauge":{{"dataPoints":[
                 {{"timeUnixNano":"1","asInt":{text},"exemplars":[{{"asInt":{text}}}]}}]}}}}]}}]}}]}}"#
         );
-        let Rows::Metrics(rows) = decode(Signal::Metrics, &text).unwrap().rows else { panic!("not metrics") };
+        let Rows::Metrics(rows) = decode(Signal::Metrics, &text).unwrap().rows.materialize().unwrap() else {
+            panic!("not metrics")
+        };
         let point = &rows[0].point;
         assert_eq!(
             (&point.value, &point.exemplars[0].value),

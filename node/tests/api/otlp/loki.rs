@@ -73,7 +73,7 @@ async fn whole_second_entry_keeps_its_key_only_after_a_failure() {
         *server.ingest.error_after_write.lock() =
             fails.then(|| WriteError::Unavailable { reason: "timeout".into() });
         assert_eq!(push(&server, &[JSON], body).await, if fails { 503 } else { 204 });
-        let Rows::Logs(rows) = server.only().rows else { panic!("not logs") };
+        let Rows::Logs(rows) = server.only().rows.materialize().unwrap() else { panic!("not logs") };
         keys.push((rows[0].request, rows[0].ordinal));
     }
     assert_eq!(keys[1], keys[2], "the retry");

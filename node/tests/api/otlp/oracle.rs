@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::logs::v1::LogRecord as ProtoLog;
 use opentelemetry_proto::tonic::metrics::v1::{self as metrics, metric::Data};
 use opentelemetry_proto::tonic::resource::v1::Resource as ProtoResource;
 use opentelemetry_proto::tonic::trace::v1::Span as ProtoSpan;
-use oteld_columnar::batch::{SeriesCache, SeriesRef};
+use oteld_columnar::batch::{SeriesCache, WriteRows};
 use oteld_columnar::model::identity::{series_id, stream_id};
 use oteld_columnar::model::*;
 use oteld_ingest::Occurrence;
@@ -28,8 +28,8 @@ pub(crate) fn uncached<T>(decode: impl FnOnce(DecodeContext<'_>) -> T) -> T {
 }
 
 /// Removes the fingerprints from decoded rows, which differ between encodings of the same series.
-pub(crate) fn without_fingerprints(rows: Rows<SeriesRef>) -> Rows<SeriesRef> {
-    rows.materialize().unwrap().convert()
+pub(crate) fn without_fingerprints(rows: &WriteRows) -> WriteRows {
+    rows.materialize().unwrap().into()
 }
 
 pub(crate) const REQUEST: Occurrence =

@@ -32,7 +32,7 @@ async fn python_sdk_exports_are_ingested() {
         let mut logs = 0;
         for request in server.ingest.requests.lock().iter() {
             assert_eq!(request.tenant, Tenant::new("team-a"));
-            match &request.rows.clone().materialize().unwrap() {
+            match &request.rows.materialize().unwrap() {
                 Rows::Metrics(rows) => {
                     let ours = |name: Option<&str>| name == Some(service);
                     for row in

@@ -15,8 +15,6 @@ use oteld_env::Tasks;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use parking_lot::Mutex;
 
-use crate::otlp::oracle::without_fingerprints;
-
 /// Fake write path that records requests, or fails with a preset error.
 #[derive(Default)]
 pub(crate) struct MemoryIngest {
@@ -32,19 +30,16 @@ impl Ingest for MemoryIngest {
         0
     }
 
-    async fn write(&self, mut request: WriteRequest) -> Result<WriteOutcome, WriteError> {
+    async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError> {
         if let Some(error) = self.error.lock().clone() {
             return Err(error);
         }
         // Reset the arrival times and the age, which differ between runs.
-        if let Rows::Logs(rows) = &mut request.rows {
+        let mut rows = request.rows.materialize().unwrap();
+        if let Rows::Logs(rows) = &mut rows {
             rows.iter_mut().for_each(|row| row.record.arrival_unix_nano = 0);
         }
-        self.requests.lock().push(WriteRequest {
-            age: Duration::ZERO,
-            rows: without_fingerprints(request.rows),
-            ..request
-        });
+        self.requests.lock().push(WriteRequest { age: Duration::ZERO, rows: rows.into(), ..request });
         self.error_after_write.lock().clone().map_or(Ok(WriteOutcome::default()), Err)
     }
 }

@@ -12,12 +12,13 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::identity::stream_id;
-use oteld_columnar::model::{
-    AnyValue, Attributes, LogRecord, LogRow, RequestId, Resource, Rows, Scope, Stream,
-};
+use oteld_columnar::model::{AnyValue, Attributes, RequestId, Resource, Scope, Signal, Stream};
+use oteld_columnar::page::{LogCells, Records};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::columns::{Columns, ROW_BYTES, WireValue};
 use super::rejects::Reason;
 use super::service::SERVICE_LABELS;
 use super::wire::Reader;
@@ -47,19 +48,20 @@ pub fn decode_loki_push(
     message: &[u8],
     ticket: &mut Ticket,
 ) -> Result<DecodedRequest, DecodeError> {
+    let mut decoder = Decoder::new(context, ticket);
     let mut push = Push {
-        decoder: Decoder::new(context, ticket),
+        columns: decoder.columns(Signal::Logs, message.len())?,
+        decoder,
         seed: hash_text(0, idempotency_key.unwrap_or_default()),
         scope: Arc::new(Scope { name: Scope::LOKI_PUSH.into(), ..Scope::default() }),
         streams: HashMap::new(),
         occurrences: HashMap::new(),
-        rows: Vec::new(),
     };
     match format {
         PushFormat::Protobuf => protobuf::request(&mut push, Reader::new(message))?,
         PushFormat::Json => json::request(&mut push, message)?,
     }
-    push.decoder.finish(Rows::Logs(push.rows))
+    push.decoder.finish(WriteRows::Records(push.columns.finish()?))
 }
 
 /// How well the timestamps of a push request distinguish it from other requests.
@@ -76,8 +78,8 @@ pub enum PushTimes {
 
 impl PushTimes {
     /// Classifies the rows that [`decode_loki_push`] returned.
-    pub fn of(rows: &[LogRow]) -> Self {
-        let times = || rows.iter().map(|row| row.record.time_unix_nano).filter(|time| *time != 0);
+    pub fn of(records: &Records) -> Self {
+        let times = || records.log_times_unix_nano().filter(|time| *time != 0);
         let first = times().next().unwrap_or(0);
         let is_single = times().all(|time| time == first);
         if is_single && first.is_multiple_of(SECOND_NANOS) {
@@ -120,7 +122,7 @@ struct Push<'a> {
     streams: HashMap<String, Option<PushedStream>>,
     /// The number of entries so far with each hash.
     occurrences: HashMap<u64, u32>,
-    rows: Vec<LogRow>,
+    columns: Columns<'static>,
 }
 
 impl Push<'_> {
@@ -179,27 +181,33 @@ impl Push<'_> {
                 .set_service(stream.and_then(|of| of.stream.resource.attributes.get_str(SERVICE_ATTRIBUTE)));
             return Ok(());
         };
-        let mut record = LogRecord {
+        let builder = &mut self.columns.builder;
+        let mut record = LogCells {
             time_unix_nano: entry.time_unix_nano,
-            body: AnyValue::String(decoder.masked(&entry.line)?),
+            body: decoder.add_text(builder, &entry.line)?.into(),
             // The ordinal does not keep the order within the request, so the arrival time must.
-            arrival_unix_nano: decoder.occurrence.arrived_unix_nano + self.rows.len() as u64,
-            ..LogRecord::default()
+            arrival_unix_nano: decoder.occurrence.arrived_unix_nano + builder.row_count() as u64,
+            ..LogCells::default()
         };
         if entry.time_unix_nano == 0 {
             record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
             decoder.uses_arrival_time = true;
         }
         normalize(&mut entry.metadata);
-        record.attributes.0.reserve_exact(entry.metadata.len());
+        let mut attributes = Attributes::default();
         for (name, value) in &entry.metadata {
-            add_attribute(decoder, &mut record.attributes, name, value)?;
+            add_attribute(decoder, &mut attributes, name, value)?;
         }
-        record.trace_id = take_id(&mut record.attributes, "trace_id");
-        record.span_id = take_id(&mut record.attributes, "span_id");
+        record.trace_id = take_id(&mut attributes, "trace_id");
+        record.span_id = take_id(&mut attributes, "span_id");
+        for (key, value) in attributes.iter() {
+            record.attributes.push(decoder.add_attribute(builder, key, WireValue::Borrowed(value.into()))?);
+        }
 
-        let (request, ordinal) = self.identify(*seed, &entry)?;
-        self.decoder.push(&mut self.rows, LogRow { stream: stream.clone(), request, ordinal, record })
+        (record.request, record.ordinal) = self.identify(*seed, &entry)?;
+        self.decoder.ticket.charge(ROW_BYTES)?;
+        self.columns.builder.push_log(stream, &record);
+        Ok(())
     }
 
     /// Returns the deduplication key of the next entry, whose stream has `seed`.
@@ -209,7 +217,7 @@ impl Push<'_> {
             let occurrence = self.decoder.occurrence;
             return Ok((
                 if time == 0 { occurrence.id_with_time() } else { occurrence.id },
-                self.rows.len() as u32,
+                self.columns.builder.row_count() as u32,
             ));
         }
         // The hash precedes redaction, which can make different entries equal.

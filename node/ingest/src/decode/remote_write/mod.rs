@@ -13,8 +13,9 @@ mod series;
 
 use std::sync::Arc;
 
+use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
-use oteld_columnar::model::{Point, PointValue, Rows};
+use oteld_columnar::model::{Point, PointValue};
 use oteld_types::policy::Redactor;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -71,7 +72,7 @@ pub fn decode_remote_write(
         RemoteWriteVersion::V1 => v1::decode(&mut builder, Reader::new(message))?,
         RemoteWriteVersion::V2 => v2::decode(&mut builder, Reader::new(message))?,
     }
-    builder.decoder.finish(Rows::Metrics(builder.rows))
+    builder.decoder.finish(WriteRows::Points(builder.rows))
 }
 
 /// The numbers that a response reports in its `X-Prometheus-Remote-Write-*-Written` headers.
@@ -84,9 +85,9 @@ pub struct WrittenCounts {
 
 impl WrittenCounts {
     /// Counts rows from [`decode_remote_write`], except those before the retention floor.
-    pub fn of<S>(rows: &Rows<S>, floor_unix_nano: u64) -> Self {
+    pub fn of(rows: &WriteRows, floor_unix_nano: u64) -> Self {
         let mut counts = WrittenCounts::default();
-        let Rows::Metrics(rows) = rows else { return counts };
+        let WriteRows::Points(rows) = rows else { return counts };
         for point in rows.iter().map(|row| &row.point).filter(|point| point.time_unix_nano >= floor_unix_nano)
         {
             match point.value {

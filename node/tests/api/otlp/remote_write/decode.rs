@@ -62,7 +62,7 @@ impl Front {
                 .ticket();
         let decoded = decode_remote_write(context, &self.options, message, ticket)
             .map_err(|error| Refusal::Request(error.to_string()))?;
-        let Rows::Metrics(rows) = decoded.rows.clone().materialize().unwrap() else { unreachable!() };
+        let Rows::Metrics(rows) = decoded.rows.materialize().unwrap() else { unreachable!() };
         self.cache.define(
             &mut [PartRows { request, digest: 1, tenant, shard: Shard(0), epoch: 1, rows: decoded.rows }],
             1,
