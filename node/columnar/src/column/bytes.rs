@@ -63,7 +63,7 @@ fn put_by_dictionary(
     };
     let entries: Vec<&[u8]> = dictionary.entries.iter().map(|row| values[*row as usize]).collect();
     put_strings(out, effort, DICTIONARY, &entries);
-    integers::encode(out, effort, dictionary.indices.iter().map(|index| i64::from(*index)));
+    integers::encode_codes(out, effort, &dictionary.indices);
     Some(dictionary.entries)
 }
 
@@ -409,6 +409,9 @@ mod tests {
                 proptest::collection::vec("[ab]{0,2}", 0..200)
                     .prop_map(|values| values.into_iter().map(String::into_bytes).collect()),
                 proptest::collection::vec(Just(b"the same words again".to_vec()), 0..200),
+                // Runs of equal strings, whose dictionary codes have small deltas.
+                proptest::collection::vec((any::<u8>(), 1_usize..9), 0..80)
+                    .prop_map(|runs| runs.into_iter().flat_map(|(byte, len)| vec![vec![byte]; len]).collect()),
             ],
         ) {
             let slices: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();

@@ -47,6 +47,19 @@ pub fn encode_scaled(out: &mut Vec<u8>, effort: Effort, values: impl IntoIterato
     each_block(values.into_iter().map(|value| value as i64), |block| put_block(out, effort, block, true));
 }
 
+/// Appends a column of dictionary codes, which are numbered by first occurrence. Their deltas are small only if a value
+/// repeats the previous one or is new, so delta encoding is tried only for blocks in which that is the rule.
+pub(super) fn encode_codes(out: &mut Vec<u8>, effort: Effort, codes: &[u32]) {
+    each_block(codes.iter().map(|code| i64::from(*code)), |block| {
+        let small_deltas = || block.windows(2).filter(|pair| matches!(pair[1] - pair[0], 0 | 1)).count();
+        if effort == Effort::Fast || 2 * small_deltas() >= block.len() {
+            encode_block(out, effort, block);
+        } else {
+            encode_unordered(out, effort, block);
+        }
+    });
+}
+
 /// Appends one block whose neighbouring values are unrelated, so that delta encoding need not be tried.
 pub(crate) fn encode_unordered(out: &mut Vec<u8>, effort: Effort, values: &[i64]) {
     let (min, max) = range(values);
