@@ -130,6 +130,23 @@ impl AttributeCells {
         self.rows.push(Row { shape, start: start as u32, end });
     }
 
+    /// Appends all rows of `other`, whose values must be in the same heap. Otherwise like [`AttributeCells::push_row`].
+    pub(crate) fn append(&mut self, interner: &mut AttributeInterner, other: &AttributeCells) {
+        let columns =
+            Vec::from_iter(other.columns.iter().map(|column| interner.column(&column.key, column.code)));
+        let offset = self.cells.len() as u32;
+        self.column_of.extend(other.column_of.iter().map(|column| columns[*column as usize]));
+        self.cells.extend_from_slice(&other.cells);
+        assert!(u32::try_from(self.cells.len()).is_ok(), "a chunk has fewer than 2^32 attributes");
+        let mut shapes = HashMap::default();
+        for row in &other.rows {
+            let row = Row { start: offset + row.start, end: offset + row.end, ..*row };
+            let shape =
+                shapes.entry(row.shape).or_insert_with(|| interner.shape(&self.column_of[row.attributes()]));
+            self.rows.push(Row { shape: *shape, ..row });
+        }
+    }
+
     /// Takes the keys and types of the appended rows from their interner.
     pub(crate) fn set_columns(&mut self, interner: &AttributeInterner) {
         if !self.cells.is_empty() {

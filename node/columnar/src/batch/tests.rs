@@ -7,6 +7,7 @@ use super::*;
 use crate::column::canonical::row_bytes;
 use crate::model::sample::Sample;
 use crate::model::{AnyValue, LogRecord, LogRow, Resource, Scope, Stream, StreamId};
+use crate::page::{ChunkConcatenation, Records};
 
 fn parts(seed: u64, signal: Signal, sizes: &[usize]) -> Vec<PartRows> {
     let random = Random::from_seed(seed);
@@ -98,6 +99,25 @@ proptest! {
                 .collect();
             assert_holds(&Batch::parse(selected.bytes().clone()).unwrap(), &expected);
             prop_assert!(batch.select(&[5]).is_err());
+        }
+    }
+
+    #[test]
+    fn concatenated_batches_keep_their_chosen_rows(
+        seed: u64,
+        batches in proptest::collection::vec(proptest::collection::vec((0_usize..40, any::<bool>()), 1..4), 0..5),
+    ) {
+        for signal in [Signal::Logs, Signal::Traces] {
+            let mut chunk = ChunkConcatenation::new(signal);
+            let mut expected = Vec::new();
+            for (number, sizes) in (0..).zip(&batches) {
+                // Every other batch repeats strings and keys of an earlier one.
+                let parts = sorted(parts(seed ^ (number / 2), signal, &Vec::from_iter(sizes.iter().map(|of| of.0))));
+                let chosen = Vec::from_iter((0..parts.len()).filter(|part| sizes[*part].1));
+                expected.extend(chosen.iter().flat_map(|part| bits(&parts[*part].rows)));
+                chunk.append(&Batch::encode(signal, parts).open(&chosen)?)?;
+            }
+            prop_assert_eq!(bits(&Records::from(chunk.finish()).materialize()), expected);
         }
     }
 

@@ -333,6 +333,11 @@ pub fn decode_with<T: Clone>(
     }
 }
 
+/// Returns whether the next column has a dictionary.
+pub(super) fn has_dictionary(reader: &Reader<'_>) -> bool {
+    reader.peek().is_some_and(|flags| flags & DICTIONARY != 0)
+}
+
 /// Skips a column of `count` strings.
 fn skip(reader: &mut Reader<'_>, count: usize) -> Result<(), FormatError> {
     if by_templates(reader)?.is_some() {

@@ -1,5 +1,11 @@
 //! Stores decoded values without one allocation per value.
 
+use std::hash::BuildHasher;
+use std::ops::Range;
+
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+
 use super::{FormatError, Reader, Scalar, Selection, bytes, canonical, floats, integers, values};
 use crate::model::AnyValue;
 
@@ -12,6 +18,13 @@ impl Cell {
     #[inline]
     pub(crate) fn of_bits(bits: u64) -> Self {
         Cell(bits)
+    }
+
+    /// Returns the position of a string in its heap.
+    #[inline]
+    fn text_range(self) -> Range<usize> {
+        let start = (self.0 >> 32) as usize;
+        start..start + self.0 as u32 as usize
     }
 }
 
@@ -45,12 +58,27 @@ pub(crate) struct ValueHeap {
     text: String,
     /// The first is the empty value, so that the default cell is valid for it.
     others: Vec<AnyValue>,
+    /// `None` unless the heap is [shared](ValueHeap::shared).
+    entries: Option<SharedEntries>,
+}
+
+/// The distinct entries of all dictionaries that were decoded into a heap.
+#[derive(Clone, Debug, Default)]
+struct SharedEntries {
+    cells: HashTable<Cell>,
+    hasher: RandomState,
 }
 
 impl ValueHeap {
     /// Creates a heap with room for `text_bytes` of strings.
     pub(crate) fn with_capacity(text_bytes: usize) -> Self {
-        ValueHeap { text: String::with_capacity(text_bytes), others: vec![AnyValue::Empty] }
+        ValueHeap { text: String::with_capacity(text_bytes), others: vec![AnyValue::Empty], entries: None }
+    }
+
+    /// Creates a heap for the columns of many batches. Equal entries of their dictionaries get the same cell, which thus
+    /// serves as a dictionary code.
+    pub(crate) fn shared() -> Self {
+        ValueHeap { entries: Some(SharedEntries::default()), ..ValueHeap::with_capacity(0) }
     }
 
     /// Decodes the selected values of a column with the type `code`. Rejects the same input as [`values::decode`].
@@ -61,6 +89,9 @@ impl ValueHeap {
         selection: &Selection,
     ) -> Result<Vec<Cell>, FormatError> {
         Ok(match code {
+            values::TEXT if bytes::has_dictionary(reader) => {
+                bytes::decode_with(reader, selection, |bytes| self.push_entry(bytes))?
+            }
             values::TEXT => bytes::decode_with(reader, selection, |bytes| self.push_text(bytes))?,
             values::BOOL => integers::decode_indices(reader, selection, 2)?
                 .into_iter()
@@ -82,6 +113,22 @@ impl ValueHeap {
     pub(crate) fn push(&mut self, value: AnyValue) -> Cell {
         self.others.push(value);
         Cell(self.others.len() as u64 - 1)
+    }
+
+    /// Adds an entry of a dictionary, unless the heap is shared and has it already.
+    fn push_entry(&mut self, bytes: &[u8]) -> Result<Cell, FormatError> {
+        let Some(entries) = &self.entries else { return self.push_text(bytes) };
+        let hash = entries.hasher.hash_one(bytes);
+        if let Some(known) =
+            entries.cells.find(hash, |cell| self.text.as_bytes()[cell.text_range()] == *bytes)
+        {
+            return Ok(*known);
+        }
+        let new = self.push_text(bytes)?;
+        if let Some(SharedEntries { cells, hasher }) = &mut self.entries {
+            cells.insert_unique(hash, new, |cell| hasher.hash_one(&self.text.as_bytes()[cell.text_range()]));
+        }
+        Ok(new)
     }
 
     #[inline]
@@ -113,8 +160,7 @@ impl ValueHeap {
 
     #[inline]
     pub(crate) fn text(&self, cell: Cell) -> &str {
-        let start = (cell.0 >> 32) as usize;
-        &self.text[start..start + cell.0 as u32 as usize]
+        &self.text[cell.text_range()]
     }
 
     /// Returns whether `cell` has the same bits as a cell of another heap with the same type `code`.
@@ -136,5 +182,29 @@ impl ValueHeap {
     #[inline]
     pub(crate) fn memory_bytes(&self, code: u8, cell: Cell) -> usize {
         if code == values::TEXT { cell.0 as u32 as usize } else { self.get(code, cell).memory_bytes() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Effort;
+    use super::*;
+
+    fn decode(heap: &mut ValueHeap, texts: &[&str]) -> Vec<Cell> {
+        let mut column = Vec::new();
+        bytes::encode(&mut column, Effort::Fast, &Vec::from_iter(texts.iter().map(|text| text.as_bytes())));
+        let all = Selection::all(texts.len());
+        let cells = heap.decode(&mut Reader::new(&column, "texts"), values::TEXT, &all).unwrap();
+        assert_eq!(Vec::from_iter(cells.iter().map(|cell| heap.text(*cell))), texts);
+        cells
+    }
+
+    #[test]
+    fn a_shared_heap_stores_each_dictionary_entry_once() {
+        let mut heap = ValueHeap::shared();
+        let first = decode(&mut heap, &["GET", "PUT", "GET", "PUT"]);
+        let second = decode(&mut heap, &["PUT", "POST", "PUT", "POST"]);
+        assert_eq!(first[1].0, second[0].0);
+        assert_eq!(heap.text, "GETPUTPOST");
     }
 }

@@ -121,6 +121,28 @@ impl ChunkTable {
         RowWriter { columns: self.columns.iter_mut(), interner }
     }
 
+    /// Appends all rows of `other` to a table from [`ChunkTable::empty`]. Both must have the same schema and heap.
+    pub(super) fn append(&mut self, interner: &mut AttributeInterner, other: &ChunkTable) {
+        use ChunkColumn::*;
+        for columns in self.columns.iter_mut().zip(&other.columns) {
+            match columns {
+                (Integers(values), Integers(more)) => values.extend_from_slice(more),
+                (ShortIds(ids), ShortIds(more)) => ids.extend_from_slice(more),
+                (LongIds(ids), LongIds(more)) => ids.extend_from_slice(more),
+                (SpanAndParentIds(ids), SpanAndParentIds(more)) => ids.extend_from_slice(more),
+                (Texts(cells), Texts(more)) => cells.extend_from_slice(more),
+                (Bodies(cells), Bodies(more)) => cells.extend_from_slice(more),
+                (Attributes(cells), Attributes(more)) => cells.append(interner, more),
+                (List { starts, items: Some(items) }, List { starts: more_starts, items: more_items }) => {
+                    let offset = starts[starts.len() - 1];
+                    starts.extend(more_starts[1..].iter().map(|start| offset + start));
+                    more_items.iter().for_each(|more| items.append(interner, more));
+                }
+                _ => unreachable!("same schema"),
+            }
+        }
+    }
+
     /// Makes the attributes of the appended rows readable.
     pub(super) fn set_attribute_columns(&mut self, interner: &AttributeInterner) {
         for column in &mut self.columns {

@@ -57,7 +57,7 @@ pub use histograms::{HistogramRef, HistogramRun};
 pub use metrics::{PointFilter, SlotRanges, encode_points};
 pub use point_columns::{PointColumns, PointRef};
 pub use record_builder::{EventCells, LinkCells, LogCells, RecordBuilder, SpanCells, TextCell, ValueCell};
-pub use record_chunk::{PageRecords, RecordChunk, RecordRef};
+pub use record_chunk::{ChunkConcatenation, PageRecords, RecordChunk, RecordRef};
 pub use record_classes::append_record_classes;
 pub use record_hash::RecordHasher;
 pub use records::{LogKey, Records, SpanKey};

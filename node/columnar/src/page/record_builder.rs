@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::chunk_table::{ChunkTable, RowWriter};
-use super::record_chunk::{RecordChunk, schema_of};
+use super::chunk_table::RowWriter;
+use super::record_chunk::RecordChunk;
 use super::records::Records;
 use crate::attributes::{AttributeCell, AttributeInterner};
 use crate::column::{Cell, FormatError, Scalar, ValueHeap, values};
@@ -102,13 +102,7 @@ impl RecordBuilder {
     /// # Panics
     /// If `signal` is metrics.
     pub fn new(signal: Signal, text_bytes: usize) -> Self {
-        let chunk = RecordChunk {
-            signal,
-            table: ChunkTable::empty(schema_of(signal)),
-            heap: ValueHeap::with_capacity(text_bytes),
-            streams: Vec::new(),
-            references: Vec::new(),
-        };
+        let chunk = RecordChunk::empty(signal, ValueHeap::with_capacity(text_bytes));
         RecordBuilder { chunk, attributes: AttributeInterner::default(), has_overflowed: false }
     }
 

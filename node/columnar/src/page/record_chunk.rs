@@ -10,6 +10,7 @@ use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
 use super::record_columns::RecordColumns;
 use super::records::{self, Records};
 use super::{OpenPage, PageColumns, REFERENCE, logs, spans};
+use crate::attributes::AttributeInterner;
 use crate::column::{ChunkPosition, Column, FormatError, ValueHeap, integers};
 use crate::model::{Rows, Signal, Span, Stream, weight};
 
@@ -56,6 +57,21 @@ pub struct RecordChunk {
     pub(super) streams: Vec<Arc<Stream>>,
     /// The index in `streams` of each row's stream.
     pub(super) references: Vec<u32>,
+}
+
+/// A [`RecordChunk`] without its heap.
+struct DecodedRecords {
+    table: ChunkTable,
+    streams: Vec<Arc<Stream>>,
+    references: Vec<u32>,
+}
+
+/// Decodes many pages or batches into one [`RecordChunk`], in which they share attribute keys, shapes and dictionary entries.
+/// A page that is gathered from it looks up each of those once, and not once for each batch.
+#[derive(Debug)]
+pub struct ChunkConcatenation {
+    chunk: RecordChunk,
+    attributes: AttributeInterner,
 }
 
 /// A chunk whose rows are being merged, with the estimated size and the end time of each row.
@@ -107,18 +123,22 @@ impl OpenPage<'_> {
     /// # Panics
     /// If this is a page of points.
     pub fn record_chunk(&self) -> Result<RecordChunk, FormatError> {
-        let signal = self.signal;
         let len = self.rows.len();
         let text_bytes = match &self.columns {
             PageColumns::Loaded(bytes) => bytes.len() / self.rows.count().max(1) * len,
             PageColumns::Lazy(_) => 0,
         };
         let mut heap = ValueHeap::with_capacity(text_bytes);
+        let DecodedRecords { table, streams, references } = self.decode_records(&mut heap)?;
+        Ok(RecordChunk { signal: self.signal, table, heap, streams, references })
+    }
+
+    fn decode_records(&self, heap: &mut ValueHeap) -> Result<DecodedRecords, FormatError> {
         let (references, table) = self.table(|table| {
             let references = table.read_required(REFERENCE, &self.rows, |reader, selection| {
                 integers::decode_indices(reader, selection, self.streams.len())
             })?;
-            let decoded = ChunkTable::decode(table, schema_of(signal), &self.rows, &mut heap)?;
+            let decoded = ChunkTable::decode(table, schema_of(self.signal), &self.rows, heap)?;
             table.finish().map(|()| (references, decoded))
         })?;
 
@@ -132,7 +152,41 @@ impl OpenPage<'_> {
             })
         };
         let references = references.into_iter().map(renumber).collect();
-        Ok(RecordChunk { signal, table, heap, streams, references })
+        Ok(DecodedRecords { table, streams, references })
+    }
+}
+
+impl ChunkConcatenation {
+    /// # Panics
+    /// If `signal` is metrics.
+    pub fn new(signal: Signal) -> Self {
+        ChunkConcatenation {
+            chunk: RecordChunk::empty(signal, ValueHeap::shared()),
+            attributes: Default::default(),
+        }
+    }
+
+    /// Decodes and appends the visible rows of a page.
+    ///
+    /// # Errors
+    /// If the page is corrupt, or the strings of all pages reach 4 GiB. No row is appended then.
+    ///
+    /// # Panics
+    /// If the page belongs to another signal.
+    pub fn append(&mut self, page: &OpenPage<'_>) -> Result<(), FormatError> {
+        let RecordChunk { signal, table, heap, streams, references } = &mut self.chunk;
+        assert_eq!(page.signal, *signal, "a chunk has rows of one signal");
+        let decoded = page.decode_records(heap)?;
+        table.append(&mut self.attributes, &decoded.table);
+        references.extend(decoded.references.iter().map(|index| index + streams.len() as u32));
+        streams.extend(decoded.streams);
+        Ok(())
+    }
+
+    /// Returns the rows in the order in which they were appended.
+    pub fn finish(mut self) -> RecordChunk {
+        self.chunk.table.set_attribute_columns(&self.attributes);
+        self.chunk
     }
 }
 
@@ -154,6 +208,12 @@ impl MergedChunk {
 }
 
 impl RecordChunk {
+    /// Returns a chunk to whose table rows can be appended.
+    pub(super) fn empty(signal: Signal, heap: ValueHeap) -> Self {
+        let table = ChunkTable::empty(schema_of(signal));
+        RecordChunk { signal, table, heap, streams: Vec::new(), references: Vec::new() }
+    }
+
     #[inline]
     pub(super) fn stream(&self, row: usize) -> &Arc<Stream> {
         &self.streams[self.references[row] as usize]

@@ -1,12 +1,11 @@
 //! Writes a memtable as sorted, deduplicated level-0 segments, usually one per signal and time window.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use oteld_columnar::batch::Batch;
 use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
-use oteld_columnar::page::{PointProjection, RecordRef};
+use oteld_columnar::page::{ChunkConcatenation, PointProjection, RecordRef};
 use oteld_env::bound;
 
 use super::record_merge::sort_and_deduplicate;
@@ -31,9 +30,6 @@ const RUN_BYTES_MAX: u64 = 16 << 20;
 /// Maximum encoded bytes of log records or spans that one shard and tenant add to a segment. They are sorted together, and
 /// decoded maps take several times that size.
 const GROUP_BYTES_MAX: usize = 32 << 20;
-
-/// The memory of a decoded batch besides its rows, in bytes.
-const CHUNK_OVERHEAD_BYTES: u64 = 3 << 10;
 
 /// An error writing a memtable to segments.
 pub(super) enum FlushError {
@@ -147,8 +143,7 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     let mut bytes = 0;
     for ((shard, tenant), parts) in groups {
         run.push((shard, tenant, parts));
-        let overhead = |part: &MemPart| CHUNK_OVERHEAD_BYTES / part.batch.parts().len() as u64;
-        bytes += parts.iter().map(|part| part.byte_count() + overhead(part)).sum::<u64>();
+        bytes += parts.iter().map(MemPart::byte_count).sum::<u64>();
         if bytes > bytes_max {
             runs.push(std::mem::take(&mut run));
             bytes = 0;
@@ -158,33 +153,40 @@ fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
     runs
 }
 
+/// A request part of a run, and the index of its shard and tenant in that run.
+struct RunPart<'a> {
+    part: &'a MemPart,
+    group: usize,
+}
+
 /// Decodes the rows of several shard and tenant pairs (`run`) into one list per pair. Keeps only rows
 /// whose tenant and event time `take` accepts.
 fn decode_run(
+    signal: Signal,
     run: &[(&Shard, &Tenant, &Vec<MemPart>)],
     take: impl Fn(&Tenant, u64) -> bool,
 ) -> Result<Vec<Vec<(RowKey, RecordRef)>>, UndecodableBatch> {
-    // Group the parts by batch, so that each batch is decoded once.
-    let mut batches: HashMap<*const u8, Vec<(usize, &Batch, usize)>> = HashMap::new();
-    for (group, (_, _, parts)) in run.iter().enumerate() {
-        for part in *parts {
-            let of_batch = batches.entry(part.batch.bytes().as_ptr()).or_default();
-            of_batch.push((part.index, &part.batch, group));
-        }
+    let mut parts = Vec::new();
+    for (group, (.., of_group)) in run.iter().enumerate() {
+        parts.extend(of_group.iter().map(|part| RunPart { part, group }));
     }
+    // Each batch is decoded once, and roughly in the order of the rows of a stream.
+    parts.sort_by_cached_key(|RunPart { part, .. }| {
+        (part.batch.parts()[0].min_time_unix_nano, part.batch.bytes().as_ptr(), part.index)
+    });
+    let mut chunk = ChunkConcatenation::new(signal);
+    for of_batch in parts.chunk_by(|a, b| a.part.batch.is(&b.part.batch)) {
+        let indices = Vec::from_iter(of_batch.iter().map(|of| of.part.index));
+        decode_with(&of_batch[0].part.batch, |batch| chunk.append(&batch.open(&indices)?))?;
+    }
+
     let row_count = |parts: &[MemPart]| parts.iter().map(|part| part.row_count() as usize).sum();
     let mut groups: Vec<Vec<_>> =
         run.iter().map(|(.., parts)| Vec::with_capacity(row_count(parts))).collect();
-    for mut parts in batches.into_values() {
-        parts.sort_by_key(|(index, ..)| *index);
-        let indices: Vec<usize> = parts.iter().map(|(index, ..)| *index).collect();
-        let batch = parts[0].1;
-        let chunk = decode_with(batch, |batch| batch.open(&indices)?.record_chunk())?;
-        let mut records = RowKey::of_records(chunk).into_iter();
-        for (index, _, group) in parts {
-            let of_part = records.by_ref().take(batch.parts()[index].rows.len());
-            groups[group].extend(of_part.filter(|(key, _)| take(run[group].1, key.time_unix_nano)));
-        }
+    let mut records = RowKey::of_records(chunk.finish()).into_iter();
+    for RunPart { part, group } in parts {
+        let of_part = records.by_ref().take(part.row_count() as usize);
+        groups[group].extend(of_part.filter(|(key, _)| take(run[group].1, key.time_unix_nano)));
     }
     Ok(groups)
 }
@@ -266,7 +268,7 @@ impl Output<'_> {
         for run in runs(groups) {
             let take =
                 |tenant: &Tenant, time: u64| Window::of(time) == window && time >= floors.of(signal, tenant);
-            for (mut rows, (shard, tenant, _)) in decode_run(&run, take)?.into_iter().zip(&run) {
+            for (mut rows, (shard, tenant, _)) in decode_run(signal, &run, take)?.into_iter().zip(&run) {
                 sort_and_deduplicate(&mut rows);
                 for (key, row) in rows {
                     self.writer()?
