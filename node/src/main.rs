@@ -8,21 +8,24 @@ use tikv_jemalloc_ctl::{Access, AsName};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// With less memory than this, in bytes, freed pages go back to the kernel at once.
+/// How long jemalloc keeps freed pages for reuse, in milliseconds. With its default of 10 s, a flushed memtable stays
+/// resident beside the next two.
+const DIRTY_DECAY_MS: isize = 2000;
+
+/// With less memory than this, in bytes, freed pages go back to the kernel at once. Otherwise, a few large requests on
+/// different threads fill a small container, although each fits its memory budget.
 const EAGER_PURGE_BELOW: u64 = 2 << 30;
 
 fn main() -> std::process::ExitCode {
-    if oteld_env::machine::memory_bytes() < EAGER_PURGE_BELOW
-        && let Err(error) = purge_eagerly()
-    {
+    let is_small = oteld_env::machine::memory_bytes() < EAGER_PURGE_BELOW;
+    if let Err(error) = set_dirty_decay(if is_small { 0 } else { DIRTY_DECAY_MS }) {
         eprintln!("oteld: cannot configure the allocator, so large requests may exhaust the memory: {error}");
     }
     oteld::cli::main(oteld_cache::open)
 }
 
-/// By default, each of jemalloc's arenas keeps freed pages for 10 s. A few large requests on different threads then
-/// fill a small container, although each fits its memory budget. Must run before other threads create arenas.
-fn purge_eagerly() -> tikv_jemalloc_ctl::Result<()> {
-    b"arenas.dirty_decay_ms\0".name().write(0_isize)?;
-    b"arena.0.dirty_decay_ms\0".name().write(0_isize)
+/// Must run before other threads create arenas.
+fn set_dirty_decay(milliseconds: isize) -> tikv_jemalloc_ctl::Result<()> {
+    b"arenas.dirty_decay_ms\0".name().write(milliseconds)?;
+    b"arena.0.dirty_decay_ms\0".name().write(milliseconds)
 }
