@@ -168,8 +168,8 @@ pub struct IngestConfig {
 #[serde(default)]
 pub struct StorageConfig {
     /// Memtable size, including the index of its points, that triggers a flush. Writes slow down at 1.5 times this size
-    /// and are refused at twice this size. A node that has only logs or large spans flushes and slows down as if the size were
-    /// an eighth, down to 48 MiB.
+    /// and are refused at twice this size. A node that has only logs and spans flushes and slows down as if the size were at most
+    /// 128 MiB, or 48 MiB for very large rows, but at least an eighth.
     #[serde(with = "units::size")]
     pub memtable_bytes_max: u64,
     /// Number of unflushed log and span parts, one per request and shard, that triggers a flush. Queries scan them without

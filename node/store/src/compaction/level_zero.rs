@@ -221,7 +221,7 @@ fn write_segment(
     let path = segment_path(&segments_dir(&engine.options), id);
     let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
     let batch_bytes = groups.values().flatten().map(MemPart::byte_count).sum();
-    let is_final = engine.is_final_flush(signal, window, batch_bytes);
+    let is_final = engine.is_final_flush(signal, batch_bytes);
     let mut output = Output { engine, path: &path, signal, window, floors, is_final, writer: None };
     match signal {
         Signal::Metrics => output.write_points(groups, heads)?,

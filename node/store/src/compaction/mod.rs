@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use oteld_columnar::model::{Signal, Window};
+use oteld_columnar::model::Signal;
 use tokio::time::Instant;
 
 use crate::engine::Engine;
@@ -234,16 +234,10 @@ impl Engine {
             || self.size_classes(&inputs[0]).is_some_and(|classes| bytes >= classes.complete_bytes)
     }
 
-    /// Same as [`Engine::is_final_merge`], for a flush of `batch_bytes` into a window (ADR 70). Batches of log records
-    /// shrink too much to form a complete segment, and a small window should still end up as one segment.
-    fn is_final_flush(&self, signal: Signal, window: Window, batch_bytes: u64) -> bool {
+    /// Same as [`Engine::is_final_merge`], for a flush of `batch_bytes` into one window (ADR 70).
+    fn is_final_flush(&self, signal: Signal, batch_bytes: u64) -> bool {
         let SizeClasses { complete_bytes, .. } = SizeClasses::new(self.options.compact_bytes_max);
-        if signal != Signal::Traces || batch_bytes < complete_bytes {
-            return false;
-        }
-        let segments = self.state.lock().segments.clone();
-        let of_window = segments.0.iter().filter(|segment| segment.key() == (signal, window));
-        of_window.map(|segment| candidate(segment).bytes).sum::<u64>() >= complete_bytes
+        signal != Signal::Metrics && batch_bytes >= complete_bytes / 2
     }
 
     /// Returns true if a time window's segments have received no new rows for `full_compaction_after`.

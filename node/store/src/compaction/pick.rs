@@ -40,10 +40,10 @@ impl SizeClasses {
         }
     }
 
-    /// Returns whether a segment is complete. A compressed one also is if its shards have half the medium size on
-    /// average. That still holds after a move has extracted some shards, so the move causes no merges.
+    /// Returns whether a segment is complete. A compressed one also is if its shards have a quarter of the medium size
+    /// on average. That still holds after a move has extracted some shards, so the move causes no merges.
     pub(crate) fn is_complete(self, bytes: u64, shards: usize, is_compressed: bool) -> bool {
-        bytes >= self.complete_bytes || is_compressed && bytes / shards.max(1) as u64 >= self.medium_bytes / 2
+        bytes >= self.complete_bytes || is_compressed && bytes / shards.max(1) as u64 >= self.medium_bytes / 4
     }
 
     /// Same as [`pick`], for segments that are not complete.

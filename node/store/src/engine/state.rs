@@ -209,7 +209,8 @@ impl State {
 
     /// Returns the [`flush_threshold`] for the configured size `bytes_max`.
     pub(crate) fn flush_threshold(&self, bytes_max: u64) -> u64 {
-        flush_threshold(bytes_max, self.memtables().map(Memtable::bytes_worth_batching).sum())
+        let records = self.memtables().map(Memtable::record_count).sum();
+        flush_threshold(bytes_max, records, self.memtables().map(Memtable::point_bytes).sum())
     }
 
     /// Approximate number of event-time windows with rows in memtables.

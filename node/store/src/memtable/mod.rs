@@ -37,19 +37,21 @@ const PART_OVERHEAD_BYTES: u64 = 256;
 /// A memtable is flushed early once queries have read each log record or span this many times on average.
 const READS_WORTH_A_FLUSH: u64 = 32;
 
-/// A memtable without points and spans is flushed at an eighth of the configured size, but no earlier than at this size.
-/// The segments of smaller ones would need a second round of merges to become complete.
-const EARLY_FLUSH_BYTES_MIN: u64 = 48 << 20;
+/// The bounds of the size at which a memtable of log records and spans is flushed. Below the first, its segments would need two
+/// rounds of merges to become complete. At the second, they need none (ADR 70).
+const RECORD_FLUSH_BYTES_MIN: u64 = 48 << 20;
+const RECORD_FLUSH_BYTES_MAX: u64 = 128 << 20;
 
-/// About the size of a small span in a batch.
-const SMALL_SPAN_BYTES: u64 = 128;
+/// The memory that is worth spending to spare one log record or span a merge.
+const BYTES_PER_SPARED_MERGE: u64 = 1 << 10;
 
-/// Returns the size in bytes at which a memtable is flushed, given the configured size and the
-/// [bytes that gain from a large flush](Memtable::bytes_worth_batching). The memtable gets all of the memory only if those
-/// are about a fifth of it.
-pub(crate) fn flush_threshold(bytes_max: u64, bytes_worth_batching: u64) -> u64 {
-    let early = (bytes_max / 8).max(EARLY_FLUSH_BYTES_MIN);
-    early.saturating_add(bytes_worth_batching.saturating_mul(4)).min(bytes_max)
+/// Returns the size in bytes at which a memtable is flushed, given the configured size, the number of log records and spans,
+/// and the size of the points. Each segment of points repeats its series, so a memtable gets all of the memory if about a fifth
+/// of it is points.
+pub(crate) fn flush_threshold(bytes_max: u64, records: u64, point_bytes: u64) -> u64 {
+    let for_records = RECORD_FLUSH_BYTES_MIN.saturating_add(records.saturating_mul(BYTES_PER_SPARED_MERGE));
+    let for_records = for_records.min(RECORD_FLUSH_BYTES_MAX).max(bytes_max / 8);
+    for_records.saturating_add(point_bytes.saturating_mul(4)).min(bytes_max)
 }
 
 /// A reference to one request part of an in-memory batch.
@@ -278,9 +280,8 @@ pub(crate) struct PinnedBucket {
 pub(crate) struct Memtable {
     buckets: BTreeMap<(Signal, Window), Arc<Bucket>>,
     bytes: u64,
-    /// The parts of `bytes` that belong to log records and to spans.
-    log_bytes: u64,
-    span_bytes: u64,
+    /// The part of `bytes` that belongs to log records and spans.
+    record_bytes: u64,
     /// The series lists that the batches use, by definition hash, and their encoded size.
     list_bytes: u64,
     series_lists: HashSet<u128>,
@@ -305,15 +306,11 @@ impl Memtable {
         self.since_unix_nano.get_or_insert(now_unix_nano);
         let bytes = batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
         self.bytes += bytes;
-        match batch.signal() {
-            Signal::Logs => self.log_bytes += bytes,
-            Signal::Traces => self.span_bytes += bytes,
-            Signal::Metrics => {}
-        }
         if batch.signal() == Signal::Metrics {
             let new_lists = batch.series_lists().filter(|list| self.series_lists.insert(list.hash));
             self.list_bytes += new_lists.map(|list| list.bytes.len() as u64).sum::<u64>();
         } else {
+            self.record_bytes += bytes;
             self.parts += accepted.len();
         }
         for index in accepted {
@@ -372,11 +369,14 @@ impl Memtable {
         self.bytes + head::LIST_EXPANSION * self.list_bytes + head::POINT_BYTES * points + distributions
     }
 
-    /// The part of [`Memtable::bytes`] for which a large flush saves work. That is all points, because each segment repeats
-    /// its series, and a little of each span, because the saving is per span (ADR 70). Log records are merged in any case.
-    pub(crate) fn bytes_worth_batching(&self) -> u64 {
-        let spans = self.rows.get(&Signal::Traces).unwrap_or(&0);
-        self.bytes() - self.log_bytes - self.span_bytes.saturating_sub(spans * SMALL_SPAN_BYTES)
+    /// The part of [`Memtable::bytes`] that belongs to points.
+    pub(crate) fn point_bytes(&self) -> u64 {
+        self.bytes() - self.record_bytes
+    }
+
+    /// Returns the number of log records and spans, including duplicates.
+    pub(crate) fn record_count(&self) -> u64 {
+        [Signal::Logs, Signal::Traces].iter().filter_map(|signal| self.rows.get(signal)).sum()
     }
 
     /// Approximate size of the batches in bytes, which their segments do not exceed.
@@ -454,19 +454,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memtables_with_little_worth_batching_are_flushed_early() {
+    fn flush_size_depends_on_row_size_and_points() {
         const MIB: u64 = 1 << 20;
-        let flushed_at_mib = |max_mib: u64, percent_of_others: u64| {
-            let is_full =
-                |mib: &u64| mib * MIB >= flush_threshold(max_mib * MIB, mib * MIB * percent_of_others / 100);
+        let flushed_at_mib = |max_mib: u64, record_bytes: u64, percent_of_points: u64| {
+            let is_full = |mib: &u64| {
+                let bytes = mib * MIB;
+                let point_bytes = bytes * percent_of_points / 100;
+                bytes >= flush_threshold(max_mib * MIB, (bytes - point_bytes) / record_bytes, point_bytes)
+            };
             (1..).find(is_full).unwrap()
         };
-        assert_eq!([0, 10, 20, 100].map(|percent| flushed_at_mib(256, percent)), [48, 80, 240, 256]);
-        assert_eq!([16, 64, 128, 1024].map(|max_mib| flushed_at_mib(max_mib, 0)), [16, 48, 48, 128]);
+        assert_eq!(
+            [100, 1 << 10, 4 << 10, 16 << 10].map(|bytes| flushed_at_mib(256, bytes, 0)),
+            [128, 128, 64, 52]
+        );
+        assert_eq!([10, 20, 100].map(|percent| flushed_at_mib(256, 100, percent)), [214, 256, 256]);
+        assert_eq!([16, 64, 1024, 2048].map(|max_mib| flushed_at_mib(max_mib, 100, 0)), [16, 64, 128, 256]);
     }
 
     #[test]
-    fn points_and_the_start_of_each_span_are_worth_batching() {
+    fn points_are_counted_apart_from_log_records_and_spans() {
         let tenant = Tenant::default();
         let request = RequestId(1);
         let sample = Sample { tenant: tenant.clone(), time_unix_nano: 1..1000, request };
@@ -476,12 +483,8 @@ mod tests {
                 PartRows { request, digest: 1, tenant: tenant.clone(), shard: Shard(0), epoch: 1, rows };
             let mut memtable = Memtable::default();
             memtable.insert(&Batch::encode(signal, vec![part]), &[0], 0);
-            let expected = match signal {
-                Signal::Metrics => memtable.bytes(),
-                Signal::Logs => 0,
-                Signal::Traces => 5 * SMALL_SPAN_BYTES,
-            };
-            assert_eq!(memtable.bytes_worth_batching(), expected);
+            let expected = if signal == Signal::Metrics { (memtable.bytes(), 0) } else { (0, 5) };
+            assert_eq!((memtable.point_bytes(), memtable.record_count()), expected);
         }
     }
 

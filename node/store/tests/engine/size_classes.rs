@@ -48,8 +48,8 @@ async fn complete_segments_are_merged_only_after_a_catch_up() {
 }
 
 #[tokio::test]
-async fn large_flushes_of_spans_into_a_large_window_are_not_rewritten() {
-    for (signal, rewritten) in [(Signal::Traces, 2), (Signal::Logs, 4)] {
+async fn large_flushes_are_not_rewritten() {
+    for signal in [Signal::Traces, Signal::Logs] {
         let [mut probe, mut world] = [40, 48].map(world);
         let [a, b, c, small] =
             [400, 400, 400, 1].map(|rows| Request::sample(&probe.random, signal, rows, START..START + 1000));
@@ -57,11 +57,11 @@ async fn large_flushes_of_spans_into_a_large_window_are_not_rewritten() {
         world.options.compact_bytes_max = flushed(&mut probe, &[&[&a]]).await.status().segment_bytes;
         world.options.full_compaction_after = Duration::ZERO;
 
-        // The first flush finds an empty window, and the last one is small.
+        // Only the last segment remains to be compressed.
         let store = flushed(&mut world, &[&[&a], &[&b], &[&c], &[&small]]).await;
         world.check(&store.pin());
         store.compact().await.unwrap();
-        assert_eq!((store.status().segments, store.status().compactions), (4, rewritten), "{signal:?}");
+        assert_eq!((store.status().segments, store.status().compactions), (4, 1), "{signal:?}");
         store.close().await;
         let store = world.open().await;
         world.check(&store.pin());
