@@ -9,6 +9,26 @@ use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Strea
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};
 
+/// Reads a `KeyValue` message and returns its key. Calls `merge_value` with each of its `AnyValue` messages.
+#[inline]
+pub(super) fn read_key_value<'m>(
+    mut reader: Reader<'m>,
+    mut merge_value: impl FnMut(Reader<'m>) -> Result<(), DecodeError>,
+) -> Result<&'m str, DecodeError> {
+    let mut name = "";
+    while let Some(key) = reader.key()? {
+        match key.number {
+            1 => name = reader.string(key)?,
+            2 => merge_value(reader.message(key)?)?,
+            3 => {
+                reader.int32(key)?;
+            }
+            _ => reader.skip(key)?,
+        }
+    }
+    Ok(name)
+}
+
 impl<'a> Decoder<'a> {
     /// Merges an `AnyValue` into `value`.
     pub(super) fn any_value(
@@ -91,19 +111,9 @@ impl<'a> Decoder<'a> {
     }
 
     #[inline]
-    fn entry(&mut self, mut reader: Reader<'_>) -> Result<(Arc<str>, AnyValue), DecodeError> {
-        let mut name = "";
+    fn entry(&mut self, reader: Reader<'_>) -> Result<(Arc<str>, AnyValue), DecodeError> {
         let mut value = AnyValue::Empty;
-        while let Some(key) = reader.key()? {
-            match key.number {
-                1 => name = reader.string(key)?,
-                2 => self.any_value(&mut value, reader.message(key)?)?,
-                3 => {
-                    reader.int32(key)?;
-                }
-                _ => reader.skip(key)?,
-            }
-        }
+        let name = read_key_value(reader, |message| self.any_value(&mut value, message))?;
         Ok((self.string(name)?, value))
     }
 

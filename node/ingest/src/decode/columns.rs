@@ -6,6 +6,7 @@ use oteld_columnar::model::{AnyValue, Signal};
 use oteld_columnar::page::{RecordBuilder, Records, TextCell, ValueCell};
 
 use super::attribute_cache::AttributeCache;
+use super::attributes::read_key_value;
 use super::wire::{Reader, WireError};
 use super::{DecodeError, Decoder};
 use crate::admit::AdmitError;
@@ -70,11 +71,9 @@ impl Decoder<'_> {
         builder: &mut RecordBuilder,
         text: &str,
     ) -> Result<TextCell, DecodeError> {
-        let masked = self.redactor.and_then(|redactor| redactor.mask(text.as_bytes()));
-        let masked = masked.as_deref().map(String::from_utf8_lossy);
-        let text = masked.as_deref().unwrap_or(text);
+        let text = self.apply_masks(text);
         self.ticket.charge(text.len())?;
-        Ok(builder.add_text(text))
+        Ok(builder.add_text(&text))
     }
 
     /// Merges an `AnyValue` into `value`.
@@ -144,20 +143,10 @@ impl Decoder<'_> {
     fn decode_key_value(
         &mut self,
         builder: &mut RecordBuilder,
-        mut reader: Reader<'_>,
+        reader: Reader<'_>,
     ) -> Result<Option<AttributeCell>, DecodeError> {
-        let mut name = "";
         let mut value = WireValue::default();
-        while let Some(key) = reader.key()? {
-            match key.number {
-                1 => name = reader.string(key)?,
-                2 => self.merge_value(&mut value, reader.message(key)?)?,
-                3 => {
-                    reader.int32(key)?;
-                }
-                _ => reader.skip(key)?,
-            }
-        }
+        let name = read_key_value(reader, |message| self.merge_value(&mut value, message))?;
         if self.redactor.is_some() {
             let mut owned = value.into_owned();
             if !self.redact_attribute(&[name], &mut owned)? {

@@ -1,5 +1,6 @@
 //! Applies redaction rules during decoding, before series and stream ids are derived from the attributes.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use oteld_columnar::model::{AnyValue, Attributes};
@@ -39,9 +40,15 @@ impl Decoder<'_> {
     /// Same as [`Decoder::string`], but applies the masks.
     #[inline]
     pub(super) fn masked(&mut self, text: &str) -> Result<Arc<str>, DecodeError> {
+        self.string(&self.apply_masks(text))
+    }
+
+    /// Returns `text` without the matches of the masks.
+    #[inline]
+    pub(super) fn apply_masks<'t>(&self, text: &'t str) -> Cow<'t, str> {
         match self.redactor.and_then(|redactor| redactor.mask(text.as_bytes())) {
-            Some(masked) => self.string(&String::from_utf8_lossy(&masked)),
-            None => self.string(text),
+            Some(masked) => String::from_utf8_lossy(&masked).into_owned().into(),
+            None => text.into(),
         }
     }
 
