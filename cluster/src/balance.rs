@@ -123,7 +123,7 @@ fn improve(
     existing: &[PlacedShard],
 ) -> Vec<Vec<NodeId>> {
     let current = sets_by_weight(shards.iter().chain(existing));
-    let Copysets { sets, shares } = copysets::choose(nodes, replicas, &current);
+    let Copysets { sets, set_shares, shares } = copysets::choose(nodes, replicas, &current);
     if sets.is_empty() {
         return vec![Vec::new(); shards.len()];
     }
@@ -139,6 +139,7 @@ fn improve(
     }
 
     let mut balancer = Balancer::new(nodes, sets, &shares, shards);
+    balancer.place_new_shards(&set_shares);
     while balancer.sweep() {}
     balancer.into_assignment()
 }
@@ -169,7 +170,7 @@ struct Balancer<'a> {
 }
 
 impl<'a> Balancer<'a> {
-    /// Starts with each shard on the set that needs the fewest copies.
+    /// Starts with each existing shard on the set that needs the fewest copies.
     fn new(
         nodes: &'a Loads,
         sets: Vec<Vec<NodeId>>,
@@ -194,19 +195,40 @@ impl<'a> Balancer<'a> {
             tolerance: TOLERANCE * total * shares.values().sum::<f64>() / shares.len() as f64,
             sets,
         };
-        for (shard, placed) in shards.iter().enumerate() {
-            let set = balancer.nearest_set(shard);
-            balancer.shards_by_set[set].insert(shard);
-            balancer.add_load(set, placed.weight as f64);
+        for shard in 0..shards.len() {
+            if let Some(set) = balancer.nearest_set(shard) {
+                balancer.insert(shard, set);
+            }
         }
         balancer
     }
 
-    fn nearest_set(&self, shard: usize) -> usize {
-        let held = &self.shards[shard].nodes;
-        let near = if held.is_empty() { &self.ranking(shard)[..1] } else { held };
-        let sets = near.iter().flat_map(|node| &self.sets_by_node[node]).copied();
-        sets.min_by_key(|set| self.copies(shard, *set)).expect("every node is in a copyset")
+    /// Returns `None` for a new shard.
+    fn nearest_set(&self, shard: usize) -> Option<usize> {
+        let sets = self.shards[shard].nodes.iter().flat_map(|node| &self.sets_by_node[node]);
+        sets.copied().min_by_key(|set| self.copies(shard, *set))
+    }
+
+    /// Puts each new shard on the first set in its ring order that stays within its share, or else on the set with the most
+    /// room. From an unbounded start, moves of single shards can leave a slope along a chain of overlapping sets.
+    fn place_new_shards(&mut self, set_shares: &[f64]) {
+        let weight = |shard: &PlacedShard| shard.weight as f64;
+        let new = Vec::from_iter((0..).zip(self.shards).filter(|(_, shard)| shard.nodes.is_empty()));
+        let total: f64 = new.iter().map(|(_, shard)| weight(shard)).sum();
+        let mut room = Vec::from_iter(set_shares.iter().map(|share| share * total));
+        for (index, shard) in new {
+            let mut ranked = self.ranking(index).iter().flat_map(|node| &self.sets_by_node[node]).copied();
+            let emptiest = || (0..room.len()).max_by(|a, b| room[*a].total_cmp(&room[*b]));
+            let set = ranked.find(|set| room[*set] >= weight(shard)).or_else(emptiest);
+            let set = set.expect("there is a copyset");
+            room[set] -= weight(shard);
+            self.insert(index, set);
+        }
+    }
+
+    fn insert(&mut self, shard: usize, set: usize) {
+        self.shards_by_set[set].insert(shard);
+        self.add_load(set, self.shards[shard].weight as f64);
     }
 
     /// Moves shards off the heaviest sets, until each set once had no useful move. Returns whether any shard moved.
@@ -218,11 +240,9 @@ impl<'a> Balancer<'a> {
                 open.remove(&from);
                 continue;
             };
-            let weight = self.shards[shard].weight as f64;
             self.shards_by_set[from].remove(&shard);
-            self.add_load(from, -weight);
-            self.shards_by_set[to].insert(shard);
-            self.add_load(to, weight);
+            self.add_load(from, -(self.shards[shard].weight as f64));
+            self.insert(shard, to);
             has_moved = true;
         }
         has_moved

@@ -21,6 +21,8 @@ const EPSILON: f64 = 1e-9;
 pub(crate) struct Copysets {
     /// Each has sorted nodes, spread over zones.
     pub sets: Vec<Vec<NodeId>>,
+    /// The fraction of all shards that each of `sets` should hold. The sum is 1.
+    pub set_shares: Vec<f64>,
     /// The fraction of all shards that each node should hold. The sum is the size of a set.
     pub shares: BTreeMap<NodeId, f64>,
 }
@@ -42,12 +44,14 @@ pub(crate) fn choose(nodes: &Loads, replicas: u32, current: &[Vec<NodeId>]) -> C
         }
     }
     sets.extend(std::iter::from_fn(|| rest.next_set(&[], 0)));
-    Copysets { sets, shares }
+    Copysets { sets, set_shares: rest.taken, shares }
 }
 
 /// The part of the shards that has no copyset yet, and how much of it each node and zone must hold.
 struct Unplaced {
     share: f64,
+    /// The share of each copyset so far.
+    taken: Vec<f64>,
     replicas: usize,
     nodes: BTreeMap<NodeId, OpenNode>,
     /// All nodes, in ring order.
@@ -78,6 +82,7 @@ impl Unplaced {
         };
         Unplaced {
             share: if replicas == 0 { 0.0 } else { 1.0 },
+            taken: Vec::new(),
             replicas,
             nodes: nodes.zones().map(open).collect(),
             ranking: nodes.ranking(Shard(0)).collect(),
@@ -136,6 +141,7 @@ impl Unplaced {
         let taken = limits.fold(self.share, f64::min);
         shares.into_iter().filter(|(_, is_in)| *is_in).for_each(|(share, _)| *share -= taken);
         self.share -= taken;
+        self.taken.push(taken);
     }
 }
 
@@ -215,7 +221,7 @@ mod tests {
         ) {
             let nodes = Loads::new(&nodes(&zones));
             let current: Vec<Vec<NodeId>> = current.into_iter().map(Vec::from_iter).collect();
-            let Copysets { sets, shares } = choose(&nodes, replicas, &current);
+            let Copysets { sets, set_shares, shares } = choose(&nodes, replicas, &current);
             let size = zones.len().min(replicas as usize);
             prop_assert!(sets.len() <= zones.len());
             prop_assert!((shares.values().sum::<f64>() - size as f64).abs() < 1e-6);
@@ -223,6 +229,10 @@ mod tests {
                 prop_assert!(set.len() == size && set.is_sorted_by(|a, b| a < b) && nodes.is_spread(set), "{set:?}");
             }
             prop_assert!(shares.keys().all(|node| sets.iter().any(|set| set.contains(node))));
+            for (node, share) in &shares {
+                let of_sets = sets.iter().zip(&set_shares).filter(|(set, _)| set.contains(node));
+                prop_assert!((of_sets.map(|(_, share)| share).sum::<f64>() - share).abs() < 1e-6);
+            }
         }
     }
 }
