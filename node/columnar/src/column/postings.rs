@@ -19,6 +19,12 @@ pub(crate) struct PostingWriter {
 }
 
 impl PostingWriter {
+    /// Returns the position after the last one, or 0.
+    #[inline]
+    pub(crate) fn end(&self) -> usize {
+        self.end
+    }
+
     /// Appends positions, which must follow the previous ones or repeat the last.
     #[inline]
     pub(crate) fn push(&mut self, run: Range<usize>) {

@@ -18,7 +18,9 @@ pub use columns::{SeriesColumns, SeriesView};
 pub use dictionary::Dictionary;
 pub use label_index::{LabelEntry, LabelIndex, LabelIndexCache, ResourceShape};
 pub use label_index::{LabelSource, SeriesLabel};
-pub use postings::{PostingKey, Postings, decode_postings, encode_postings, find_in_postings};
+pub use postings::{
+    EncodedPostingList, PostingKey, PostingList, Postings, decode_postings, find_in_postings,
+};
 pub use table::{SeriesList, SeriesTable};
 
 #[cfg(test)]

@@ -43,17 +43,55 @@ impl Dictionary {
     }
 }
 
+/// A posting list that grows at its end.
+pub trait PostingList: Default {
+    /// Appends an entry, which must follow the previous ones or repeat the last.
+    fn append(&mut self, entry: u32);
+}
+
+impl PostingList for RoaringBitmap {
+    #[inline]
+    fn append(&mut self, entry: u32) {
+        // `try_push` is far slower for common labels (findings/roaring-push-scans-dense-containers.sh).
+        self.insert(entry);
+    }
+}
+
+/// A posting list that is encoded as it grows. An append touches less memory than one to a bitmap, which is searched.
+#[derive(Debug, Default)]
+pub struct EncodedPostingList {
+    writer: PostingWriter,
+    len: u64,
+}
+
+impl PostingList for EncodedPostingList {
+    #[inline]
+    fn append(&mut self, entry: u32) {
+        let entry = entry as usize;
+        self.len += u64::from(entry >= self.writer.end());
+        self.writer.push(entry..entry + 1);
+    }
+}
+
+impl EncodedPostingList {
+    /// Appends the list to `out`, in the form that [`decode_postings`] reads. Returns the number of its entries.
+    pub fn finish(self, out: &mut Vec<u8>) -> u64 {
+        self.writer.finish(out);
+        self.len
+    }
+}
+
 /// In-memory posting lists of consecutively numbered series.
 #[derive(Debug, Default)]
-pub struct Postings {
-    resources: Vec<RoaringBitmap>,
-    scopes: Vec<RoaringBitmap>,
-    metrics: Vec<RoaringBitmap>,
-    terms: Vec<RoaringBitmap>,
+pub struct Postings<L = RoaringBitmap> {
+    resources: Vec<L>,
+    scopes: Vec<L>,
+    metrics: Vec<L>,
+    terms: Vec<L>,
     len: u32,
 }
 
-impl Postings {
+impl<L: PostingList> Postings<L> {
     /// Returns the number of indexed series.
     #[inline]
     pub fn len(&self) -> usize {
@@ -66,12 +104,11 @@ impl Postings {
 
     /// Indexes `view` as the next entry.
     pub fn push(&mut self, view: SeriesView<'_>) {
-        let add = |lists: &mut Vec<RoaringBitmap>, index: u32| {
+        let add = |lists: &mut Vec<L>, index: u32| {
             if lists.len() <= index as usize {
-                lists.resize_with(index as usize + 1, RoaringBitmap::new);
+                lists.resize_with(index as usize + 1, L::default);
             }
-            // `try_push` is far slower for common labels (findings/roaring-push-scans-dense-containers.sh).
-            lists[index as usize].insert(self.len);
+            lists[index as usize].append(self.len);
         };
         add(&mut self.resources, view.owner.resource);
         add(&mut self.scopes, view.owner.scope);
@@ -81,7 +118,7 @@ impl Postings {
     }
 
     /// Returns a posting list; `None` if no indexed series has the key.
-    pub fn get(&self, key: PostingKey) -> Option<&RoaringBitmap> {
+    pub fn get(&self, key: PostingKey) -> Option<&L> {
         match key {
             PostingKey::Resource(index) => self.resources.get(index as usize),
             PostingKey::Scope(index) => self.scopes.get(index as usize),
@@ -89,13 +126,17 @@ impl Postings {
             PostingKey::Term(index) => self.terms.get(index as usize),
         }
     }
-}
 
-/// Appends a posting list.
-pub fn encode_postings(out: &mut Vec<u8>, entries: &RoaringBitmap) {
-    let mut writer = PostingWriter::default();
-    entries.iter().for_each(|entry| writer.push(entry as usize..entry as usize + 1));
-    writer.finish(out);
+    /// Same as [`Postings::get`], but leaves an empty list.
+    pub fn take(&mut self, key: PostingKey) -> Option<L> {
+        let list = match key {
+            PostingKey::Resource(index) => self.resources.get_mut(index as usize),
+            PostingKey::Scope(index) => self.scopes.get_mut(index as usize),
+            PostingKey::Metric(index) => self.metrics.get_mut(index as usize),
+            PostingKey::Term(index) => self.terms.get_mut(index as usize),
+        };
+        list.map(std::mem::take)
+    }
 }
 
 /// Decodes a posting list. Fails unless all entries are below `entry_count`.

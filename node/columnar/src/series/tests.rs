@@ -57,7 +57,10 @@ proptest! {
     fn posting_lists_round_trip(runs in prop::collection::vec((0..100_000_u32, 1..40_u32), 0..400)) {
         let entries: RoaringBitmap = runs.into_iter().flat_map(|(start, len)| start..start + len).collect();
         let mut bytes = Vec::new();
-        encode_postings(&mut bytes, &entries);
+        let mut list = EncodedPostingList::default();
+        // A series can have the same term twice.
+        entries.iter().for_each(|entry| (0..=entry % 2).for_each(|_| list.append(entry)));
+        prop_assert_eq!(list.finish(&mut bytes), entries.len());
         let count = entries.max().map_or(0, |last| last as usize + 1);
         prop_assert_eq!(&decode_postings(&bytes, count).unwrap(), &entries);
         let found = find_in_postings(&bytes, count, |mut run| run.find(|entry| *entry > 90_000)).unwrap();

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use oteld_columnar::column::{Effort, integers, put_varint};
 use oteld_columnar::series::{
-    Dictionary, DictionaryBuilder, Postings, Remapping, SeriesColumns, SeriesView, encode_postings,
+    Dictionary, DictionaryBuilder, EncodedPostingList, Postings, Remapping, SeriesColumns, SeriesView,
 };
 use oteld_env::bound;
 
@@ -24,7 +24,7 @@ pub(super) struct SeriesWriter {
     /// The encoded blocks.
     bytes: Vec<u8>,
     blocks: Vec<Section>,
-    postings: Postings,
+    postings: Postings<EncodedPostingList>,
     /// The earliest and latest event time of each resource.
     resource_times: Vec<(u64, u64)>,
 }
@@ -79,10 +79,10 @@ impl SeriesWriter {
         let mut chunk_start = index.len();
         let mut chunk_lists = 0;
         for key in dictionary.posting_keys() {
-            let entries = self.postings.get(key).expect("a dictionary has only the values of added series");
+            let list = self.postings.take(key).expect("a dictionary has only the values of added series");
             let start = index.len();
-            encode_postings(&mut index, entries);
-            lists.push((entries.len(), (index.len() - start) as u64));
+            let entries = list.finish(&mut index);
+            lists.push((entries, (index.len() - start) as u64));
             if chunk_lists > 0 && index.len() - chunk_start > bound("posting chunk", CHUNK_BYTES) {
                 chunks.push((chunk_lists, Section::of(&index[chunk_start..start]).checksum));
                 (chunk_start, chunk_lists) = (start, 0);
