@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::RecordRef;
 use crate::column::canonical::put_stream;
@@ -21,7 +21,7 @@ pub struct RecordHasher {
 }
 
 impl RecordHasher {
-    pub fn hash(&mut self, record: &RecordRef, seed: u64) -> u128 {
+    pub fn hash(&mut self, record: &RecordRef) -> u128 {
         let stream = record.stream();
         let (_, stream_hash) = self.streams.entry(Arc::as_ptr(stream)).or_insert_with(|| {
             let mut bytes = Vec::new();
@@ -31,6 +31,6 @@ impl RecordHasher {
         self.buffer.clear();
         self.buffer.extend(stream_hash.to_le_bytes());
         record.put_fields(&mut self.buffer);
-        xxh3_128_with_seed(&self.buffer, seed)
+        xxh3_128(&self.buffer)
     }
 }

@@ -11,11 +11,12 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::CancelFlag;
 use super::merge::{ShardSelection, each_record, each_row, read_all};
+use super::record_merge::MergeRow;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
-use crate::segment::RowKey;
-use crate::segment::open::OpenSegment;
+use crate::segment::open::{LoadedSegment, OpenSegment};
+use crate::segment::{RowKey, SegmentError};
 
 /// An order-independent digest of a store's rows in one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,12 +68,35 @@ pub(crate) fn of_columns(
         add_window(engine, inputs, taken, floors, |_| is_over.check().map(|()| true), &mut digests)?;
         return Ok(digests);
     }
-    let mut hasher = RecordHasher::default();
-    each_record(engine, taken, &read_all(engine, inputs)?, floors, |shard, tenant, _, record: RecordRef| {
-        digests.entry(shard).or_default().add(hasher.hash(&record, xxh3_64(tenant.0.as_bytes())));
+    each_record(engine, taken, &read_all(engine, inputs)?, floors, |shard, tenant, _, row: HashedRecord| {
+        let hash = xxh3_128_with_seed(&row.hash.to_le_bytes(), xxh3_64(tenant.0.as_bytes()));
+        digests.entry(shard).or_default().add(hash);
         is_over.check()
     })?;
     Ok(digests)
+}
+
+/// A log record or span that was hashed when its page was decoded. In key order, the rows of many pages alternate, and each
+/// field would be a cache miss.
+struct HashedRecord {
+    record: RecordRef,
+    hash: u128,
+}
+
+impl MergeRow for HashedRecord {
+    fn read_page(
+        segment: &LoadedSegment<'_>,
+        page: usize,
+        floor_unix_nano: u64,
+    ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
+        let mut hasher = RecordHasher::default();
+        let rows = RecordRef::read_page(segment, page, floor_unix_nano)?.into_iter();
+        Ok(rows.map(|(key, record)| (key, HashedRecord { hash: hasher.hash(&record), record })).collect())
+    }
+
+    fn supersedes(&self, held: &Self) -> bool {
+        self.record.supersedes(&held.record)
+    }
 }
 
 /// Hashes a row's tenant, key and canonical value (`bytes`).

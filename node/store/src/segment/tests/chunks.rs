@@ -114,7 +114,7 @@ proptest! {
             for (changed, original) in open.record_chunk().into_iter().flat_map(RowKey::of_records).zip(&originals) {
                 let is_identical = changed.1.is_identical(&original.1);
                 let has_same_stream = Arc::ptr_eq(changed.1.stream(), original.1.stream());
-                let hashes = [&changed, original].map(|(_, record)| RecordHasher::default().hash(record, 0));
+                let hashes = [&changed, original].map(|(_, record)| RecordHasher::default().hash(record));
                 prop_assert_eq!(hashes[0] == hashes[1], compared(&changed) == compared(original));
                 prop_assert_eq!(is_identical, has_same_stream && materialize(changed) == materialize(original.clone()));
             }
