@@ -9,7 +9,7 @@ use hashbrown::HashTable;
 
 use super::layout::LayoutColumn;
 use super::{Layout, Shapes};
-use crate::column::{Cell, ChunkPosition, FormatError, Selection, ValueHeap, interleave};
+use crate::column::{Cell, ChunkPosition, FormatError, Selection, ValueHeap, interleave, reserve_multiple};
 use crate::model::weight;
 
 /// An attribute in a [`RecordBuilder`](crate::page::RecordBuilder): the number of its key and type, and its value.
@@ -145,6 +145,13 @@ impl AttributeCells {
                 shapes.entry(row.shape).or_insert_with(|| interner.shape(&self.column_of[row.attributes()]));
             self.rows.push(Row { shape: *shape, ..row });
         }
+    }
+
+    /// Makes room for `factor` times the present rows and attributes.
+    pub(crate) fn reserve_multiple(&mut self, factor: usize) {
+        reserve_multiple(&mut self.rows, factor);
+        reserve_multiple(&mut self.column_of, factor);
+        reserve_multiple(&mut self.cells, factor);
     }
 
     /// Takes the keys and types of the appended rows from their interner.

@@ -108,7 +108,7 @@ proptest! {
         batches in proptest::collection::vec(proptest::collection::vec((0_usize..40, any::<bool>()), 1..4), 0..5),
     ) {
         for signal in [Signal::Logs, Signal::Traces] {
-            let mut chunk = ChunkConcatenation::new(signal);
+            let mut chunk = ChunkConcatenation::new(signal, seed as usize % 200);
             let mut expected = Vec::new();
             for (number, sizes) in (0..).zip(&batches) {
                 // Every other batch repeats strings and keys of an earlier one.

@@ -122,7 +122,10 @@ fn put_strings(out: &mut Vec<u8>, effort: Effort, flags: u8, values: &[&[u8]]) {
             put_varint(out, compressed.len() as u64);
             out.extend_from_slice(&compressed);
         }
-        None => values.iter().for_each(|value| out.extend_from_slice(value)),
+        None => {
+            out.reserve(len);
+            values.iter().for_each(|value| out.extend_from_slice(value));
+        }
     }
 }
 

@@ -52,6 +52,11 @@ pub(crate) fn interleave<'a, T: Copy, U>(
     positions.iter().map(value).collect()
 }
 
+/// Makes room for `factor` times the present values, including these. `factor` must be positive.
+pub(crate) fn reserve_multiple<T>(values: &mut Vec<T>, factor: usize) {
+    values.reserve_exact(values.len() * (factor - 1));
+}
+
 /// The strings and nested values that [`Cell`]s reference. Rows with the same dictionary entry share its bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct ValueHeap {
@@ -79,6 +84,11 @@ impl ValueHeap {
     /// serves as a dictionary code.
     pub(crate) fn shared() -> Self {
         ValueHeap { entries: Some(SharedEntries::default()), ..ValueHeap::with_capacity(0) }
+    }
+
+    /// Makes room for `factor` times the present strings. `factor` must be positive.
+    pub(crate) fn reserve_multiple(&mut self, factor: usize) {
+        self.text.reserve_exact(self.text.len() * (factor - 1));
     }
 
     /// Decodes the selected values of a column with the type `code`. Rejects the same input as [`values::decode`].

@@ -29,7 +29,7 @@ pub mod values;
 
 pub use error::FormatError;
 pub use heap::Cell;
-pub(crate) use heap::{ChunkPosition, ValueHeap, interleave};
+pub(crate) use heap::{ChunkPosition, ValueHeap, interleave, reserve_multiple};
 pub use reader::Reader;
 pub(crate) use scalar::RecentRows;
 pub use scalar::Scalar;

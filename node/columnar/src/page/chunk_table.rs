@@ -11,7 +11,7 @@ use crate::attributes::{AttributeCell, AttributeCells, AttributeInterner};
 use crate::column::canonical::{put_bytes, put_scalar};
 use crate::column::{
     Cell, ChunkPosition, Column, FormatError, Reader, Selection, Table, ValueHeap, bytes, integers,
-    interleave, values,
+    interleave, reserve_multiple, values,
 };
 use crate::model::weight;
 
@@ -139,6 +139,26 @@ impl ChunkTable {
                     more_items.iter().for_each(|more| items.append(interner, more));
                 }
                 _ => unreachable!("same schema"),
+            }
+        }
+    }
+
+    /// Makes room for `factor` times the present values in each column.
+    pub(super) fn reserve_multiple(&mut self, factor: usize) {
+        use ChunkColumn::*;
+        for column in &mut self.columns {
+            match column {
+                Integers(values) => reserve_multiple(values, factor),
+                ShortIds(ids) => reserve_multiple(ids, factor),
+                LongIds(ids) => reserve_multiple(ids, factor),
+                SpanAndParentIds(ids) => reserve_multiple(ids, factor),
+                Texts(cells) => reserve_multiple(cells, factor),
+                Bodies(cells) => reserve_multiple(cells, factor),
+                Attributes(cells) => cells.reserve_multiple(factor),
+                List { starts, items } => {
+                    reserve_multiple(starts, factor);
+                    items.iter_mut().for_each(|items| items.reserve_multiple(factor));
+                }
             }
         }
     }

@@ -72,7 +72,13 @@ struct DecodedRecords {
 pub struct ChunkConcatenation {
     chunk: RecordChunk,
     attributes: AttributeInterner,
+    /// The expected number of rows, until there is room for them.
+    unreserved_rows: Option<usize>,
 }
+
+/// A [`ChunkConcatenation`] estimates its final size from this fraction of its rows. Columns that grow by doubling are copied
+/// and faulted in about twice.
+const SAMPLE_DIVISOR: usize = 16;
 
 /// A chunk whose rows are being merged, with the estimated size and the end time of each row.
 #[derive(Debug)]
@@ -157,12 +163,15 @@ impl OpenPage<'_> {
 }
 
 impl ChunkConcatenation {
+    /// Creates a chunk for about `expected_rows` rows. It can take any number.
+    ///
     /// # Panics
     /// If `signal` is metrics.
-    pub fn new(signal: Signal) -> Self {
+    pub fn new(signal: Signal, expected_rows: usize) -> Self {
         ChunkConcatenation {
             chunk: RecordChunk::empty(signal, ValueHeap::shared()),
             attributes: Default::default(),
+            unreserved_rows: Some(expected_rows),
         }
     }
 
@@ -180,6 +189,14 @@ impl ChunkConcatenation {
         table.append(&mut self.attributes, &decoded.table);
         references.extend(decoded.references.iter().map(|index| index + streams.len() as u32));
         streams.extend(decoded.streams);
+
+        let rows = references.len();
+        if let Some(expected) = self.unreserved_rows.take_if(|expected| rows > *expected / SAMPLE_DIVISOR) {
+            // Later rows may be larger.
+            let factor = (expected + expected / 8).div_ceil(rows).max(1);
+            table.reserve_multiple(factor);
+            heap.reserve_multiple(factor);
+        }
         Ok(())
     }
 

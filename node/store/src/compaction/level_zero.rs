@@ -174,13 +174,13 @@ fn decode_run(
     parts.sort_by_cached_key(|RunPart { part, .. }| {
         (part.batch.parts()[0].min_time_unix_nano, part.batch.bytes().as_ptr(), part.index)
     });
-    let mut chunk = ChunkConcatenation::new(signal);
+    let row_count = |parts: &[MemPart]| parts.iter().map(|part| part.row_count() as usize).sum::<usize>();
+    let mut chunk = ChunkConcatenation::new(signal, run.iter().map(|(.., parts)| row_count(parts)).sum());
     for of_batch in parts.chunk_by(|a, b| a.part.batch.is(&b.part.batch)) {
         let indices = Vec::from_iter(of_batch.iter().map(|of| of.part.index));
         decode_with(&of_batch[0].part.batch, |batch| chunk.append(&batch.open(&indices)?))?;
     }
 
-    let row_count = |parts: &[MemPart]| parts.iter().map(|part| part.row_count() as usize).sum();
     let mut groups: Vec<Vec<_>> =
         run.iter().map(|(.., parts)| Vec::with_capacity(row_count(parts))).collect();
     let mut records = RowKey::of_records(chunk.finish()).into_iter();
