@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout_at};
@@ -12,6 +12,12 @@ use tonic::Code;
 use super::failure::Failure;
 use oteld_ingest::admit::Ticket;
 pub(super) use oteld_ingest::decompress::{Encoding, decompress};
+
+/// The buffer of a body has room for at most this multiple of the received bytes, whatever size the client declares.
+const RESERVE_FACTOR: usize = 16;
+
+/// Room for the framing of a gRPC message, which its declared size excludes.
+const FRAMING_BYTES: usize = 8;
 
 /// Receives a whole body of at most `bytes_max` bytes. `announced` returns the message size that the start of the
 /// body declares, or 0.
@@ -23,6 +29,7 @@ pub(super) async fn receive(
     body_timeout: Duration,
 ) -> Result<Bytes, Failure> {
     let deadline = Instant::now() + body_timeout;
+    let content_length = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut whole = BodyBuffer::default();
     loop {
         let frame = timeout_at(deadline, body.frame()).await.map_err(|_| {
@@ -39,7 +46,9 @@ pub(super) async fn receive(
         })?;
         let Ok(data) = frame.into_data() else { continue };
         if whole.len() == 0 {
-            ticket.check_message(announced(&data))?;
+            let message_bytes = announced(&data);
+            ticket.check_message(message_bytes)?;
+            whole.expected_bytes = content_length.max(message_bytes + FRAMING_BYTES).min(bytes_max);
         }
         if whole.len() + data.len() > bytes_max {
             ticket.check_message(whole.len() + data.len())?;
@@ -53,7 +62,9 @@ pub(super) async fn receive(
 #[derive(Default)]
 struct BodyBuffer {
     first: Bytes,
-    joined: BytesMut,
+    joined: Vec<u8>,
+    /// The probable size of the whole body. Doubling the buffer up to it would copy the body once more.
+    expected_bytes: usize,
 }
 
 impl BodyBuffer {
@@ -66,13 +77,38 @@ impl BodyBuffer {
             self.first = data;
             return;
         }
-        if self.joined.is_empty() {
-            self.joined.extend_from_slice(&std::mem::take(&mut self.first));
+        let needed = self.len() + data.len();
+        if needed > self.joined.capacity() && needed <= self.expected_bytes {
+            let capacity = self.expected_bytes.min(needed.saturating_mul(RESERVE_FACTOR));
+            self.joined.reserve_exact(capacity - self.joined.len());
         }
+        self.joined.extend_from_slice(&std::mem::take(&mut self.first));
         self.joined.extend_from_slice(&data);
     }
 
     fn into_bytes(self) -> Bytes {
-        if self.joined.is_empty() { self.first } else { self.joined.freeze() }
+        if self.joined.is_empty() { self.first } else { self.joined.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_declared_size_changes_no_byte_and_reserves_bounded_memory(
+            frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..40),
+            expected_bytes in prop_oneof![0..2000_usize, Just(usize::MAX)],
+        ) {
+            let mut buffer = BodyBuffer { expected_bytes, ..BodyBuffer::default() };
+            for frame in &frames {
+                buffer.push(frame.clone().into());
+                prop_assert!(buffer.joined.capacity() <= RESERVE_FACTOR * buffer.len());
+            }
+            prop_assert_eq!(buffer.into_bytes(), frames.concat());
+        }
     }
 }
