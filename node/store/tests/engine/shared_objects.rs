@@ -142,6 +142,31 @@ async fn replicas_that_flush_at_different_times_share_one_copy() {
     assert!(replicas.stores.iter().all(|store| store.status().segments == 2));
 }
 
+/// Otherwise every adoption would have to decode and hash the rows.
+#[tokio::test]
+async fn compacted_windows_have_the_same_bytes_on_all_replicas() {
+    for seed in 260..266 {
+        let mut replicas = Replicas::new(seed, &[&[0, 1, 2], &[0, 1, 2]]).await;
+        replicas.fill(30).await;
+        let mut uploads = Vec::new();
+        for store in &replicas.stores {
+            tier(store).await;
+            let names = replicas.objects.names();
+            let (root, _) = names[0].split_once('/').unwrap();
+            let mut by_window = BTreeMap::new();
+            for object in replicas.objects.list(root).unwrap() {
+                let mut bytes = vec![0; object.bytes as usize];
+                replicas.objects.read_exact_at(&object, 0, &mut bytes).unwrap();
+                by_window.insert(object.name.rsplit_once('/').unwrap().0.to_owned(), bytes);
+                // The next replica must upload its own segment.
+                replicas.objects.remove(&object.name).unwrap();
+            }
+            uploads.push(by_window);
+        }
+        assert!(uploads[0].len() >= Signal::ALL.len() && uploads[0] == uploads[1], "seed {seed}");
+    }
+}
+
 #[tokio::test]
 async fn replicas_with_some_shards_in_common_upload_each_once() {
     for seed in 210..216 {
