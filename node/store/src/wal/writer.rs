@@ -19,6 +19,11 @@ use super::record::Record;
 /// Batches up to this size are copied into one write buffer; larger batches are written without copying.
 const GATHER_BYTES_MAX: usize = 32 << 10;
 
+/// Zeros are written after a small commit group, so that the next ones overwrite allocated blocks. Their fsyncs then write no
+/// metadata of the file system.
+static ZEROS_AHEAD: [u8; 64 << 10] = [0; _];
+const SMALL_GROUP_BYTES_MAX: u64 = 16 << 10;
+
 /// Every file repeats the definitions that its batches use. It is at least this many times as large as those of the
 /// previous file, or else the series of a large cluster would fill it by themselves.
 const DEFINITIONS_FACTOR: u64 = 4;
@@ -68,6 +73,8 @@ pub(crate) struct WalWriter {
     options: WalOptions,
     file: Arc<dyn DiskFile>,
     file_len: u64,
+    /// The offset in the current file up to which zeros were written.
+    zeroed_end: u64,
     /// How far the WAL is synced.
     end: WalEnd,
     previous_group: WalEnd,
@@ -100,6 +107,7 @@ impl WalWriter {
             options,
             file,
             file_len,
+            zeroed_end: 0,
             end,
             previous_group: previous,
             last_sequence: 0,
@@ -210,6 +218,7 @@ impl WalWriter {
             .map_err(|error| failure(&error, format!("cannot sync WAL file {seq}: {error}")))?;
         self.file = file;
         self.file_len = file_len;
+        self.zeroed_end = 0;
         self.previous_group = self.end;
         self.end = WalEnd { seq, offset: HEADER_BYTES as u64 };
         (self.definitions, self.definition_bytes) = (Arc::default(), 0);
@@ -243,8 +252,20 @@ impl WalWriter {
         Ok(())
     }
 
+    /// Writes [`ZEROS_AHEAD`] after the next commit group, if that is small and exceeds the previous zeros.
+    fn zero_ahead(&mut self, group_len: u64) -> io::Result<()> {
+        let group_end = self.end.offset + group_len;
+        if group_len > SMALL_GROUP_BYTES_MAX || group_end <= self.zeroed_end {
+            return Ok(());
+        }
+        self.zeroed_end = self.file_len.min(group_end + ZEROS_AHEAD.len() as u64);
+        self.file.write_all_at(group_end, &ZEROS_AHEAD[..(self.zeroed_end - group_end) as usize])
+    }
+
     fn write_and_sync(&mut self, header: &GroupHeader, chunks: &[bytes::Bytes]) -> Result<(), WriteFailure> {
+        let zeroed = self.zero_ahead(HEADER_BYTES as u64 + header.payload_len);
         let write = || {
+            zeroed?;
             let mut at = self.end.offset + HEADER_BYTES as u64;
             let mut rest = chunks;
             match chunks {
