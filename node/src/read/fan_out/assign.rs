@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oteld_cluster::shard_map::Member;
 use oteld_types::{NodeId, ReplicaId, Shard, Window};
 
-use crate::peers::selector::Rank;
+use crate::peers::selector::{Rank, Suspicion};
 
 /// How many nodes a query uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ struct Replica {
     assigned: Vec<Shard>,
 }
 
-/// Assigns each shard that has a candidate to one of its least suspected candidates. Returns the sorted shards of
+/// Assigns each shard that has a candidate to one of the least suspected that `spread` prefers. Returns the sorted shards of
 /// each chosen replica. `end_of` returns the end of a shard's layout.
 pub(super) fn assign(
     mut shards: Vec<Candidates>,
@@ -51,14 +51,18 @@ pub(super) fn assign(
             });
         }
         let suspicion = |member: &Member| replicas[&member.replica].rank.suspicion;
+        if spread == Spread::Established {
+            // A slow replica costs at most a hedge, whereas the newest one makes the front evaluate the whole query again.
+            let newest = members.iter().map(|member| member.since_epoch).max();
+            let is_established = |member: &Member| {
+                Some(member.since_epoch) < newest && suspicion(member) <= Some(Suspicion::Slow)
+            };
+            if members.iter().any(is_established) {
+                members.retain(is_established);
+            }
+        }
         let least = members.iter().map(suspicion).min();
         members.retain(|member| Some(suspicion(member)) == least);
-        let epochs = || members.iter().map(|member| member.since_epoch);
-        if let Some(newest) =
-            epochs().max().filter(|newest| spread == Spread::Established && epochs().min() < Some(*newest))
-        {
-            members.retain(|member| member.since_epoch < newest);
-        }
         members.iter().for_each(|member| entry(&mut replicas, member).offered.push(index));
     }
     match spread {
@@ -122,7 +126,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::peers::selector::Suspicion;
 
     #[test]
     fn a_wide_query_gives_each_replica_consecutive_shards_of_every_layout() {
@@ -140,20 +143,19 @@ mod tests {
     }
 
     #[test]
-    fn an_established_replica_is_preferred_unless_it_is_suspected() {
+    fn an_established_replica_is_preferred_unless_it_fails() {
         let member =
             |id: u64| Member { node: NodeId(id), replica: ReplicaId(id.into()), since_epoch: Epoch(9 - id) };
-        let chosen = |suspect: u64| {
-            let rank = |node: NodeId| Rank {
-                suspicion: (node.0 == suspect).then_some(Suspicion::Slow),
-                ..Rank::default()
-            };
-            assign(vec![(Shard(0), vec![member(1), member(2)])], Spread::Established, rank, |_| None)[0]
-                .0
-                .node
-                .0
+        let chosen = |suspicion: Option<Suspicion>| {
+            let rank =
+                |node: NodeId| Rank { suspicion: suspicion.filter(|_| node.0 == 2), ..Rank::default() };
+            let leaves =
+                assign(vec![(Shard(0), vec![member(1), member(2)])], Spread::Established, rank, |_| None);
+            leaves[0].0.node.0
         };
-        assert_eq!([0, 1, 2].map(chosen), [2, 2, 1]);
+        let suspicions =
+            [None, Some(Suspicion::Slow), Some(Suspicion::Refuses), Some(Suspicion::Unreachable)];
+        assert_eq!(suspicions.map(chosen), [2, 2, 1, 1]);
     }
 
     proptest! {
