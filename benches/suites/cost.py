@@ -121,6 +121,9 @@ def measure(label, binary, load, nodes, options):
     node = Oteld(label, options, nodes=nodes, binary=binary)
     bucket = node.directory / "bucket"
     node.settings = [f"object_store.url=file://{bucket}", "object_store.scrub_bytes_per_second=0"]
+    if load != "small":
+        # These loads write a few minutes as fast as they can. A round that happened to fall into them would be repeated.
+        node.settings.append("statistics.interval=0s")
     with node:
         sent = LOADS[load](node, (int(time.time()) // WINDOW_SECONDS - 2) * WINDOW_SECONDS, options)
         finish_stage(node, "load")
