@@ -4,7 +4,8 @@
     benches/run.py cost --load spans --nodes 1 --items 10000000
 
 The loads `spans`, `logs` and `points` send large OTLP requests as fast as the servers accept them, and `remote-write`
-sends scrapes of a million series. `small` sends all three signals at a fixed rate, in requests of 100 items.
+sends scrapes of a million series. `small` sends all three signals at a fixed rate, in requests of 100 items. It needs a
+fraction of a core, so its builds run at the same time, and a change in the machine's speed affects them all.
 
 All event times are in a window that has ended, so that it can be tiered. After the load, the nodes restart three times
 with shorter delays: for the remaining service statistics, for the full compaction, and for tiering to a directory.
@@ -36,6 +37,8 @@ REMOTE_WRITE_SERIES = 1_000_000
 SCRAPE_SECONDS = 30
 CONNECTIONS = 3
 QUIET_SECONDS = 4
+# The delay between builds that run at the same time. Each has started its servers and forked its sender before the next.
+STAGGER_SECONDS = 10
 # Each stage keeps the settings of the earlier ones.
 STAGES = {
     "statistics": ["statistics.interval=2s"],
@@ -150,8 +153,20 @@ def measure(label, binary, load, nodes, options):
     }
 
 
+def measure_builds(load, nodes, options):
+    """Returns the figures by build."""
+    if load != "small":
+        return {label: measure(label, binary, load, nodes, options) for label, binary in builds(options)}
+    with concurrent.futures.ThreadPoolExecutor(len(builds(options))) as pool:
+        runs = {}
+        for label, binary in builds(options):
+            runs[label] = pool.submit(measure, label, binary, load, nodes, options)
+            time.sleep(STAGGER_SECONDS)
+        return {label: run.result() for label, run in runs.items()}
+
+
 def rows_of(load, nodes, options):
-    figures = {label: measure(label, binary, load, nodes, options) for label, binary in builds(options)}
+    figures = measure_builds(load, nodes, options)
     case = {"load": load, "nodes": nodes}
     for label, of_build in figures.items():
         yield case | {"build": label} | {name: number(value) for name, value in of_build.items()}
