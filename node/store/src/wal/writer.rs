@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use oteld_env::{Disk, DiskFile, is_resource_exhausted};
 use oteld_types::{Boot, LogPosition, ReplicaId};
 use xxhash_rust::xxh3::Xxh3;
@@ -149,9 +150,7 @@ impl WalWriter {
         }
         let payload_len = payload_len(&written);
         let positions = written.iter().map(Record::positions).sum::<u64>();
-        let chunks = gather(&written);
-        let mut checksum = Xxh3::new();
-        chunks.iter().for_each(|chunk| checksum.update(chunk));
+        let payload = Payload::of(&written);
         let header = GroupHeader {
             seq: self.end.seq,
             offset: self.end.offset,
@@ -160,10 +159,10 @@ impl WalWriter {
             positions: u32::try_from(positions).expect("a group is far below 2^32 parts"),
             records: written.len() as u32,
             payload_len,
-            payload_checksum: checksum.digest(),
+            payload_checksum: payload.checksum(),
             previous: self.previous_group,
         };
-        self.write_and_sync(&header, &chunks)?;
+        self.write_and_sync(&header, payload)?;
         let mut at = self.end.offset + HEADER_BYTES as u64;
         let mut starts = Vec::with_capacity(records.len());
         for record in &written {
@@ -262,31 +261,19 @@ impl WalWriter {
         self.file.write_all_at(group_end, &ZEROS_AHEAD[..(self.zeroed_end - group_end) as usize])
     }
 
-    fn write_and_sync(&mut self, header: &GroupHeader, chunks: &[bytes::Bytes]) -> Result<(), WriteFailure> {
-        let zeroed = self.zero_ahead(HEADER_BYTES as u64 + header.payload_len);
-        let write = || {
-            zeroed?;
-            let mut at = self.end.offset + HEADER_BYTES as u64;
-            let mut rest = chunks;
-            match chunks {
-                // Copying a small first chunk behind the header saves a system call.
-                [first, others @ ..] if first.len() <= GATHER_BYTES_MAX => {
-                    let mut start = Vec::with_capacity(HEADER_BYTES + first.len());
-                    start.extend_from_slice(&header.encode());
-                    start.extend_from_slice(first);
-                    self.file.write_all_at(self.end.offset, &start)?;
-                    at += first.len() as u64;
-                    rest = others;
-                }
-                _ => self.file.write_all_at(self.end.offset, &header.encode())?,
-            }
-            for chunk in rest {
-                self.file.write_all_at(at, chunk)?;
-                at += chunk.len() as u64;
-            }
-            Ok(())
-        };
-        if let Err(error) = write() {
+    fn write_group(&mut self, header: &GroupHeader, mut payload: Payload) -> io::Result<()> {
+        self.zero_ahead(HEADER_BYTES as u64 + header.payload_len)?;
+        payload.start[..HEADER_BYTES].copy_from_slice(&header.encode());
+        let mut at = self.end.offset;
+        for chunk in payload.chunks() {
+            self.file.write_all_at(at, chunk)?;
+            at += chunk.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn write_and_sync(&mut self, header: &GroupHeader, payload: Payload) -> Result<(), WriteFailure> {
+        if let Err(error) = self.write_group(header, payload) {
             self.abandoned = true;
             return Err(failure(&error, format!("cannot write to the WAL: {error}")));
         }
@@ -345,22 +332,44 @@ fn payload_len(records: &[Record]) -> u64 {
     records.iter().map(|record| record.encoded_len() as u64).sum()
 }
 
-/// Encodes records into write buffers. Small records are coalesced; large batches are not copied.
-fn gather(records: &[Record]) -> Vec<bytes::Bytes> {
-    let mut chunks = Vec::new();
-    let mut gathered = Vec::new();
-    for record in records {
-        record.encode_head(&mut gathered);
-        let Record::Parts { batch, .. } = record else { continue };
-        if batch.len() <= GATHER_BYTES_MAX {
-            gathered.extend_from_slice(batch);
-        } else {
-            chunks.push(std::mem::take(&mut gathered).into());
-            chunks.push(batch.clone());
+/// The write buffers of a commit group. Small records are coalesced, and large batches are not copied.
+struct Payload {
+    /// Room for the group's header, and the records up to the first large batch. A small group thus needs one write.
+    start: Vec<u8>,
+    /// Each large batch, and the bytes between it and the next one.
+    rest: Vec<(Bytes, Vec<u8>)>,
+}
+
+impl Payload {
+    fn of(records: &[Record]) -> Self {
+        let mut start =
+            Vec::with_capacity(HEADER_BYTES + GATHER_BYTES_MAX.min(payload_len(records) as usize));
+        start.resize(HEADER_BYTES, 0);
+        let mut rest: Vec<(Bytes, Vec<u8>)> = Vec::new();
+        for record in records {
+            let gathered = rest.last_mut().map_or(&mut start, |(_, gathered)| gathered);
+            record.encode_head(gathered);
+            match record {
+                Record::Parts { batch, .. } if batch.len() <= GATHER_BYTES_MAX => {
+                    gathered.extend_from_slice(batch)
+                }
+                Record::Parts { batch, .. } => rest.push((batch.clone(), Vec::new())),
+                Record::Definition(_) | Record::Cursor(_) => {}
+            }
         }
+        Payload { start, rest }
     }
-    if !gathered.is_empty() {
-        chunks.push(gathered.into());
+
+    /// Yields the bytes of the whole group, including its header.
+    fn chunks(&self) -> impl Iterator<Item = &[u8]> {
+        let rest = self.rest.iter().flat_map(|(batch, gathered)| [&batch[..], &gathered[..]]);
+        std::iter::once(&self.start[..]).chain(rest).filter(|chunk| !chunk.is_empty())
     }
-    chunks
+
+    fn checksum(&self) -> u64 {
+        let mut checksum = Xxh3::new();
+        checksum.update(&self.start[HEADER_BYTES..]);
+        self.chunks().skip(1).for_each(|chunk| checksum.update(chunk));
+        checksum.digest()
+    }
 }

@@ -91,6 +91,21 @@ fn valid_group_past_recorded_end_is_data_loss() {
 }
 
 #[test]
+fn only_a_small_group_is_followed_by_written_zeros() {
+    for (batch_bytes, zero_bytes) in [(100, 64 << 10), (20 << 10, 0), (40 << 10, 0)] {
+        let disk = disk();
+        disk.create_dir_all(dir()).unwrap();
+        let options = WalOptions { file_bytes: 256 << 10, ..options() };
+        let mut wal = WalWriter::create(Arc::new(disk.clone()), options, 1, WalEnd::default()).unwrap();
+        let path = file::path(dir(), 1);
+        disk.open(&path, false).unwrap().write_all_at(wal.end().offset, &[0xff; 200 << 10]).unwrap();
+        wal.write(&[part(vec![1; batch_bytes])]).unwrap();
+        let after_group = disk.read(&path).unwrap().split_off(wal.end().offset as usize);
+        assert_eq!(after_group.iter().position(|byte| *byte != 0), Some(zero_bytes));
+    }
+}
+
+#[test]
 fn forged_header_in_torn_tail_is_not_loss() {
     for (boot, expected) in [(Boot { counter: BOOT.counter, nonce: BOOT.nonce ^ 1 }, true), (BOOT, false)] {
         let disk = disk();
