@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use oteld_env::Stage;
 use oteld_types::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use crate::change_log::Commit;
 use crate::engine::Engine;
@@ -22,6 +24,10 @@ use crate::memtable::Memtable;
 use crate::segment::SegmentMeta;
 use crate::wal::record::{CursorAdvance, Record};
 use crate::wal::writer::{WalWriter, WriteFailure};
+
+/// How long cursors wait for the fsync of an append. No caller waits for them, and an fsync of their own would delay that
+/// append.
+const CURSOR_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The appends and cursor updates that share one fsync.
 #[derive(Default)]
@@ -66,7 +72,7 @@ async fn run_commands(engine: &Arc<Engine>, mut queue: mpsc::Receiver<Command>, 
             Command::Append(_) | Command::Cursor(_) => {
                 let mut group = Group::default();
                 group.add(command);
-                next = group.fill(&mut queue, engine.options.wal_group_bytes_max);
+                next = group.fill(&mut queue, engine.options.wal_group_bytes_max).await;
                 write(engine, &mut wal, group).await;
             }
         }
@@ -87,11 +93,17 @@ impl Group {
         }
     }
 
-    /// Adds already queued commands to the commit group, up to `bytes_max`. Returns the first command that
-    /// does not belong in it.
-    fn fill(&mut self, queue: &mut mpsc::Receiver<Command>, bytes_max: u64) -> Option<Command> {
+    /// Adds already queued commands to the commit group, up to `bytes_max`. A group of only cursors also waits
+    /// for an append. Returns the first command that does not belong in it.
+    async fn fill(&mut self, queue: &mut mpsc::Receiver<Command>, bytes_max: u64) -> Option<Command> {
+        let deadline = Instant::now() + CURSOR_DELAY_MAX;
         while self.bytes < bytes_max {
-            match queue.try_recv().ok()? {
+            let command = if self.appends.is_empty() {
+                timeout_at(deadline, queue.recv()).await.ok()??
+            } else {
+                queue.try_recv().ok()?
+            };
+            match command {
                 Command::Append(append) if self.bytes + append.batch.bytes().len() as u64 > bytes_max => {
                     return Some(Command::Append(append));
                 }

@@ -1,6 +1,7 @@
 //! Tests of appends: acknowledgement, rejection, deduplication and durability.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use oteld_columnar::batch::Batch;
 use oteld_columnar::column::canonical::row_bytes;
@@ -254,6 +255,25 @@ async fn full_disk_rejects_writes_until_space_is_freed() {
     world.check(&store.pin());
     world.disk.crash();
     world.check(&world.open().await.pin());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cursor_shares_the_next_fsync_or_gets_its_own_later() {
+    let mut world = World::new(9);
+    let store = world.open().await;
+    let shards = members(&[Shard(1)].into());
+    for groups in 1..=3 {
+        store.advance_cursor(ReplicaId(7), &shards, store.published()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        let request = world.request();
+        world.append(&store, &request).await;
+        assert_eq!(store.status().wal_groups, groups);
+    }
+    let last = store.published();
+    store.advance_cursor(ReplicaId(7), &shards, last).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    world.disk.crash();
+    assert_eq!(world.open().await.cursor(ReplicaId(7), Shard(1), 1), last);
 }
 
 #[tokio::test]
