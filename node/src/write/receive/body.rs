@@ -16,15 +16,19 @@ pub(super) use oteld_ingest::decompress::{Encoding, decompress};
 /// The buffer of a body has room for at most this multiple of the received bytes, whatever size the client declares.
 const RESERVE_FACTOR: usize = 16;
 
-/// Room for the framing of a gRPC message, which its declared size excludes.
-const FRAMING_BYTES: usize = 8;
+/// The size of a body according to its first bytes.
+#[derive(Default)]
+pub(super) struct AnnouncedSize {
+    pub message_bytes: usize,
+    pub framing_bytes: usize,
+}
 
-/// Receives a whole body of at most `bytes_max` bytes. `announced` returns the message size that the start of the
-/// body declares, or 0.
+/// Receives a whole body of at most `bytes_max` bytes. `announced` returns the size that the start of the body declares,
+/// if the protocol has one.
 pub(super) async fn receive(
     body: &mut Body,
     bytes_max: usize,
-    announced: fn(&[u8]) -> usize,
+    announced: fn(&[u8]) -> Option<AnnouncedSize>,
     ticket: &mut Ticket,
     body_timeout: Duration,
 ) -> Result<Bytes, Failure> {
@@ -46,9 +50,9 @@ pub(super) async fn receive(
         })?;
         let Ok(data) = frame.into_data() else { continue };
         if whole.len() == 0 {
-            let message_bytes = announced(&data);
+            let AnnouncedSize { message_bytes, framing_bytes } = announced(&data).unwrap_or_default();
             ticket.check_message(message_bytes)?;
-            whole.expected_bytes = content_length.max(message_bytes + FRAMING_BYTES).min(bytes_max);
+            whole.expected_bytes = content_length.max(message_bytes + framing_bytes).min(bytes_max);
         }
         if whole.len() + data.len() > bytes_max {
             ticket.check_message(whole.len() + data.len())?;

@@ -24,7 +24,7 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::body::{Encoding, receive};
+use super::body::{AnnouncedSize, Encoding, receive};
 use super::failure::Failure;
 use super::http::ExportResponse;
 use super::metrics::Protocol;
@@ -125,9 +125,10 @@ fn accepted_encodings() -> HeaderValue {
     HeaderValue::from_static("gzip,zstd,deflate,identity")
 }
 
-/// Returns the length in the gRPC message header at the start of `framed`, or 0 if the header is incomplete.
-fn announced(framed: &[u8]) -> usize {
-    framed.first_chunk::<HEADER_BYTES>().map_or(0, |[_, length @ ..]| u32::from_be_bytes(*length) as usize)
+/// Reads the gRPC message header at the start of `framed`. Returns `None` if the header is incomplete.
+fn announced(framed: &[u8]) -> Option<AnnouncedSize> {
+    let [_, length @ ..] = framed.first_chunk::<HEADER_BYTES>()?;
+    Some(AnnouncedSize { message_bytes: u32::from_be_bytes(*length) as usize, framing_bytes: HEADER_BYTES })
 }
 
 /// Strips the gRPC framing from a unary request. Returns the compressed flag and the message.
@@ -136,7 +137,7 @@ fn unframe(mut framed: Bytes) -> Result<(bool, Bytes), Failure> {
     let Some(&[flag, ..]) = framed.first_chunk::<HEADER_BYTES>() else {
         return Err(malformed("the request has no complete gRPC message"));
     };
-    let length = announced(&framed);
+    let length = announced(&framed).unwrap_or_default().message_bytes;
     let message = framed.split_off(HEADER_BYTES);
     if message.len() < length {
         return Err(malformed("the gRPC message is shorter than its header says"));

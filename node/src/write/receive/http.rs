@@ -91,7 +91,7 @@ pub(super) async fn receive_export(
     let announced = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     ticket.check_message(announced.unwrap_or(0))?;
     let bytes_max = ticket.message_bytes_max();
-    let bytes = receive(body, bytes_max, |_| 0, &mut ticket, state.options.body_timeout).await?;
+    let bytes = receive(body, bytes_max, |_| None, &mut ticket, state.options.body_timeout).await?;
     state.export(export, bytes, ticket).await
 }
 

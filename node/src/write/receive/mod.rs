@@ -64,7 +64,7 @@ pub const IDEMPOTENCY_KEY_LENGTH_MAX: usize = 128;
 
 /// Largest body decoded directly on the async runtime, in bytes. Larger bodies go to the blocking pool, as do
 /// compressed ones, whose real size is not known in advance.
-const INLINE_BYTES_MAX: usize = 16 << 10;
+const INLINE_BYTES_MAX: usize = 32 << 10;
 
 /// Delay of the response to a throttled request. It slows down senders that ignore `Retry-After`.
 const THROTTLED_DELAY: Duration = Duration::from_secs(1);
