@@ -4,14 +4,15 @@
 
 --incidents takes traces with labelled faults, such as those of the Nezha data set (Yu et al., 2023): OTLP/JSON requests
 in `*.traces.jsonl.zst` and `*logs.jsonl.zst`, and `labels.jsonl` with one time window per line: `id`, `kind` (baseline,
-healthy or fault), `start` and `end` in Unix seconds, `baseline`, `service`, `fault`, and the ids of its `slowed`
-traces.
+healthy or fault), `start` and `end` in Unix seconds, `system`, `baseline`, `service`, `fault`, and the ids of its
+`slowed` traces.
 --loghub takes a checkout of github.com/logpai/loghub. Needs the `zstd` command.
 """
 
 import calendar
 import collections
 import csv
+import itertools
 import json
 import pathlib
 import re
@@ -59,6 +60,20 @@ def precision_at_five(server, windows, everything):
     return statistics.mean(statistics.mean(precision(id, of["service"]) for id in of["slowed"][:10]) for of in slowed)
 
 
+def compare(server, window, baseline):
+    times = {"start": window["start"], "end": window["end"], "traits": "false"}
+    return server.json("/api/v1/anomalies", baseline_start=baseline["start"], baseline_end=baseline["end"], **times)
+
+
+def compare_healthy_pairs(server, windows):
+    """Compares every window without a labelled fault with every other one of its system, for more healthy samples."""
+    healthy = [window for window in windows if window["kind"] != "fault"]
+    pairs = [(a, b) for a, b in itertools.permutations(healthy, 2) if a.get("system") == b.get("system")]
+    reports = collections.Counter(a["id"] for a, b in pairs if compare(server, a, b)["is_anomalous"])
+    yield "pairs of healthy windows: anomaly reported", f"{reports.total()} of {len(pairs)}"
+    yield from ((f"of these, with the window {name}", count) for name, count in sorted(reports.items()))
+
+
 def measure_incidents(server, directory):
     windows = [json.loads(line) for line in (directory / "labels.jsonl").read_text().splitlines()]
     by_id = {window["id"]: window for window in windows}
@@ -67,11 +82,7 @@ def measure_incidents(server, directory):
     yield "similar traces: precision@5", f"{precision_at_five(server, windows, everything):.2f}"
     outcomes = collections.defaultdict(list)
     for window in (of for of in windows if of["kind"] != "baseline"):
-        baseline = by_id[window["baseline"]]
-        times = {"start": window["start"], "end": window["end"]}
-        found = server.json(
-            "/api/v1/anomalies", baseline_start=baseline["start"], baseline_end=baseline["end"], **times
-        )
+        found = compare(server, window, by_id[window["baseline"]])
         kind = "healthy windows" if window["kind"] == "healthy" else "code faults"
         kind = "latency faults" if window.get("fault") in LATENCY_FAULTS else kind
         outcomes[f"{kind}: anomaly reported"].append(found["is_anomalous"])
@@ -79,6 +90,7 @@ def measure_incidents(server, directory):
             ranked = [suspect["service"] for suspect in found["services"][:top]]
             outcomes[f"{kind}: service in top {top}"].append(window["service"] in ranked)
     yield from ((name, f"{sum(values)} of {len(values)}") for name, values in sorted(outcomes.items()))
+    yield from compare_healthy_pairs(server, windows)
     errors = server.json("/api/v1/errors", **everything)
     yield "error groups", f"{errors['total_groups']} of {errors['total']} errors"
 
@@ -122,7 +134,7 @@ def measure_latency(server, spans):
     count = server.json("/api/v1/anomalies", start="2h")["window"]["traces"]
     cuts = statistics.quantiles(times, n=20)
     yield f"similar traces among {count:,}: first, p50, p95 in ms", f"{first:.0f}, {cuts[9]:.1f}, {cuts[18]:.1f}"
-    yield f"anomalies in {spans:,} spans, ms", f"{milliseconds('/api/v1/anomalies'):.0f}"
+    yield f"anomalies in {spans:,} spans, ms", f"{milliseconds('/api/v1/anomalies', traits='false'):.0f}"
     yield f"error groups of {spans:,} spans, ms", f"{milliseconds('/api/v1/errors'):.0f}"
 
 

@@ -1,6 +1,8 @@
 //! Parameters and responses of the analysis endpoints: similar traces, trace breakdowns, error groups and anomalies. See
 //! `docs/analysis.md`. The conventions are those of [`data`](crate::data).
 
+use std::fmt;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,7 @@ pub const SIMILAR_PATH: &str = "/api/v1/traces/{trace_id}/similar";
 pub const BREAKDOWN_PATH: &str = "/api/v1/traces/{trace_id}/breakdown";
 pub const ERRORS_PATH: &str = "/api/v1/errors";
 pub const ANOMALIES_PATH: &str = "/api/v1/anomalies";
+pub const CLUES_PATH: &str = "/api/v1/clues";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -166,12 +169,14 @@ pub struct AnomalyParameters {
     pub baseline_end: Option<Time>,
     /// The maximum number of services, and of repeated calls. The default is 10.
     pub limit: Option<usize>,
+    /// Whether to find what sets the failed and slow spans apart, which takes further scans. The default is true.
+    pub traits: Option<bool>,
 }
 
 /// The differences between a time window and a baseline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Anomalies {
-    /// Whether any change is large enough to be an anomaly. The ranking alone is not an alarm.
+    /// Whether any change is large and significant enough to be an anomaly. The ranking alone is not an alarm.
     pub is_anomalous: bool,
     pub window: Period,
     pub baseline: Period,
@@ -209,13 +214,17 @@ pub enum EvidenceKind {
     LocalLatency,
     /// The mean time in milliseconds that a call takes in addition to the callee's span, if the callee has one.
     CallLatency,
+    /// The mean duration in milliseconds of the requests of an operation, if no slower part explains it.
+    RequestLatency,
     /// The number of failed spans without a failed child.
     Failures,
     /// The number of error logs of one group.
     ErrorLogs,
     /// The number of spans that make a call that nearly all of them made in the baseline.
     MissingCalls,
-    /// The number of spans of a service that has stopped reporting, so the observed value is 0.
+    /// The number of requests of an operation since it stopped being called, so the observed value is 0.
+    MissingRequests,
+    /// The number of spans of a service since it stopped reporting, so the observed value is 0.
     MissingSpans,
 }
 
@@ -228,7 +237,54 @@ pub struct Evidence {
     pub expected: f64,
     pub observed: f64,
     pub is_anomaly: bool,
+    /// When an anomaly began, to a fifteenth of the window. It can be before the window.
+    pub start: Option<String>,
     pub example_trace_id: Option<String>,
+    /// The failed or slow spans, for the first three such anomalies of the first three services.
+    pub spans: Option<AffectedSpans>,
+}
+
+/// The failed or slow spans of an anomaly in the window.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct AffectedSpans {
+    /// The TraceQL query of the spans that they were compared with, and of themselves.
+    pub query: String,
+    /// The duration that they exceed. If it is absent, they are the failed spans.
+    pub slower_than_ms: Option<f64>,
+    pub count: u64,
+    /// Up to three, the most distinctive first.
+    pub traits: Vec<Trait>,
+}
+
+/// Writes a text such as `90 failed spans: all on version 1.5.0; 93% with region = north`.
+impl fmt::Display for AffectedSpans {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.slower_than_ms {
+            Some(ms) => write!(f, "{} spans over {ms} ms: ", self.count)?,
+            None => write!(f, "{} failed spans: ", self.count)?,
+        }
+        let texts = Vec::from_iter(self.traits.iter().map(|of| of.text.as_str()));
+        if texts.is_empty() {
+            f.write_str("no attribute value stands out")
+        } else {
+            f.write_str(&texts.join("; "))
+        }
+    }
+}
+
+/// An attribute value that most affected spans have, and clearly fewer of the others in the window and the baseline.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Trait {
+    /// A text such as `all on version 1.5.0`.
+    pub text: String,
+    /// The name with its scope, such as `resource.service.version`.
+    pub attribute: String,
+    pub value: String,
+    /// The shares of the affected and of the other spans that have the value, from 0 to 1.
+    pub share: f64,
+    pub other_share: f64,
+    /// Whether the value was too rare among the other spans to be counted, so that their true share can be lower.
+    pub is_upper_bound: bool,
 }
 
 /// A call that spans of the window repeat five or more times, as in an N+1 query.
@@ -244,4 +300,49 @@ pub struct RepeatedCalls {
     /// Whether no span repeated it in the baseline.
     pub is_new: bool,
     pub example_trace_id: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClueParameters {
+    /// The service that an alert or a user asks about. The default is any service.
+    pub service: Option<String>,
+    /// The start of the window to examine. The default is 15 minutes before its end.
+    pub start: Option<Time>,
+    /// The end of the window. The default is now.
+    pub end: Option<Time>,
+}
+
+/// The few facts that explain a fault best, as a notification carries them. Each is absent if there is none.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Clues {
+    /// The service or peer that the other clues are about.
+    pub service: Option<String>,
+    /// The likely cause in one sentence, such as `payment: 120 failed spans of Charge instead of 2`.
+    pub cause: Option<String>,
+    /// What sets the failed or slow spans apart, such as `all on version 2.1.0`.
+    pub traits: Vec<String>,
+    /// The TraceQL query of those spans.
+    pub spans_query: Option<String>,
+    pub trace: Option<TraceClue>,
+    pub log: Option<LogClue>,
+    /// Reasons why clues may be missing; empty if the result is complete.
+    pub warnings: Vec<String>,
+}
+
+/// A failed or slow trace.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TraceClue {
+    pub trace_id: String,
+    pub is_failed: bool,
+}
+
+/// An error log, preferably of the trace.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LogClue {
+    pub time: String,
+    /// The first line of its message, truncated to 300 bytes.
+    pub line: String,
+    /// A LogQL query that finds it.
+    pub query: String,
 }

@@ -11,7 +11,7 @@ use super::analysis::describe_trace;
 use crate::options::{time_argument, trace_id_argument};
 use crate::output::completeness::{self, Limit};
 use crate::output::table::{cell, table};
-use crate::output::text::{milliseconds, whole_seconds};
+use crate::output::text::{milliseconds, printable, whole_seconds};
 use crate::output::{Output, print};
 
 /// Spans with a smaller share of the critical path are omitted from its table.
@@ -63,6 +63,7 @@ pub(crate) async fn run(
         baseline_start: arguments.baseline_start.clone(),
         baseline_end: arguments.baseline_end.clone(),
         limit: Some(limit),
+        traits: None,
     };
     let (mut anomalies, limit) =
         Limit::request(arguments.limit, async |limit| client.anomalies(&parameters(limit)).await).await?;
@@ -84,9 +85,11 @@ fn describe_evidence(Evidence { kind, subject, expected, observed, .. }: &Eviden
     match kind {
         EvidenceKind::LocalLatency => format!("self time {}: {subject}", times()),
         EvidenceKind::CallLatency => format!("call overhead {}: {subject}", times()),
+        EvidenceKind::RequestLatency => format!("duration {}: {subject}", times()),
         EvidenceKind::Failures => format!("{observed} failed spans instead of {expected:.0}: {subject}"),
         EvidenceKind::ErrorLogs => format!("{observed} error logs instead of {expected:.0}: {subject}"),
         EvidenceKind::MissingCalls => format!("{observed} calls instead of {expected:.0}: {subject}"),
+        EvidenceKind::MissingRequests => format!("no requests instead of {expected:.0}: {subject}"),
         EvidenceKind::MissingSpans => format!("no spans instead of {expected:.0}"),
     }
 }
@@ -111,6 +114,12 @@ fn render_anomalies(anomalies: &Anomalies) -> String {
                 if evidence.is_anomaly { '!' } else { '-' },
                 describe_evidence(evidence)
             );
+            if let Some(start) = &evidence.start {
+                text += &format!("    since {}\n", whole_seconds(start));
+            }
+            if let Some(spans) = &evidence.spans {
+                text += &format!("    {}\n", printable(&spans.to_string()));
+            }
         }
         if let Some(id) = suspect.evidence.iter().find_map(|evidence| evidence.example_trace_id.as_ref()) {
             text += &format!("  example: otelctl diagnose {id}\n");

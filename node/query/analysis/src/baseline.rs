@@ -6,8 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use oteld_query_foundation::leaf::Merge;
-
 use super::diagnosis::{EvidenceKind, Observation, rank_services};
 
 const SLICE_NANOS: u64 = 15 * 60_000_000_000;
@@ -41,16 +39,18 @@ impl History {
     }
 
     /// Combines the observations of `slices`. Fails if one is missing.
-    pub fn combine(&self, slices: Range<usize>) -> Result<Observation, MissingSlice> {
+    pub fn combine(&self, slices: impl IntoIterator<Item = usize>) -> Result<Observation, MissingSlice> {
         let mut total = Observation { lacks_logs: true, ..Observation::default() };
         for slice in slices {
-            let Observation { duration_nanos, profile, error_logs, lacks_logs } = self.get(slice)?.clone();
-            total.duration_nanos += duration_nanos;
-            total.profile.merge(profile);
-            total.error_logs.merge(error_logs);
-            total.lacks_logs &= lacks_logs;
+            total.add(self.get(slice)?.clone());
         }
         Ok(total)
+    }
+
+    /// Combines the observed slices from the start of `baseline` to the window, unless the baseline has them all.
+    pub fn since(&self, baseline: &Range<usize>) -> Option<Observation> {
+        let observed = self.0.range(..baseline.end).map(|(slice, _)| *slice);
+        (baseline.start > 0).then(|| self.combine(observed).expect("the slices have been observed"))
     }
 
     /// Returns the slices of the baseline of `window`. If it fails, the caller inserts the missing slice and calls it again.
@@ -58,7 +58,7 @@ impl History {
     pub fn select_baseline(&self, window: &Observation) -> Result<Range<usize>, MissingSlice> {
         PROBES.iter().try_for_each(|slice| self.get(*slice).map(drop))?;
         let recent = anomalies(window, &self.combine(LAST_HOUR)?);
-        for (slice, onset) in self.find_onsets(window)?.into_iter().rev() {
+        for (slice, mut onset) in self.find_onsets(window)?.into_iter().rev() {
             // The incident may have begun within the slice.
             let earlier = self.combine(slice + 1..slice + LAST_HOUR.len())?;
             let has_begun = !changes(self.get(slice)?, &earlier, false).is_disjoint(&onset);
@@ -66,13 +66,36 @@ impl History {
             let hour = first..first + LAST_HOUR.len();
 
             // One slice can be quiet by chance. An earlier baseline must also not hide what the last hour reveals.
-            let found = anomalies(window, &self.combine(hour.clone())?);
+            let baseline = self.combine(hour.clone())?;
+            let found = anomalies(window, &baseline);
             let is_kept = |(service, ..): &Change| found.iter().any(|(other, ..)| other == service);
-            if !found.is_disjoint(&onset) && recent.iter().all(is_kept) {
+            // An operation that has been silent for longer than it was observed may be a job that has finished.
+            let active_slices =
+                hour.clone().filter(|slice| self.get(*slice).is_ok_and(|of| !of.is_empty())).count();
+            let may_be_job = active_slices < slice.min(LAST_HOUR.len());
+            onset.retain(|change| {
+                found.contains(change) && !(may_be_job && change.1 == EvidenceKind::MissingRequests)
+            });
+            if !onset.is_empty() && recent.iter().all(is_kept) && self.has_lasted(onset, slice, &baseline)? {
                 return Ok(hour);
             }
         }
         Ok(LAST_HOUR)
+    }
+
+    /// Returns whether any of the `anomalies`, which began in `onset_slice` or in the slice after it, is in every later
+    /// observed slice. Otherwise a quiet hour could turn a daily cycle, or the usual bursts, into an incident.
+    fn has_lasted(
+        &self,
+        mut anomalies: BTreeSet<Change>,
+        onset_slice: usize,
+        baseline: &Observation,
+    ) -> Result<bool, MissingSlice> {
+        (onset_slice.saturating_sub(2)..onset_slice).try_for_each(|slice| self.get(slice).map(drop))?;
+        for (_, slice) in self.0.range(..onset_slice.saturating_sub(1)) {
+            anomalies = &anomalies & &changes(slice, baseline, false);
+        }
+        Ok(!anomalies.is_empty())
     }
 
     /// Returns each slice that reveals anomalies of `window` that no later slice does, with these anomalies.
@@ -82,11 +105,12 @@ impl History {
         let mut unexamined = 0;
         for probe in PROBES {
             let reveals = |slice| self.get(slice).map(|slice| &anomalies(window, slice) - &known);
-            // The probe may also precede all data, and the onset lie between.
-            let is_before_onset = |slice| Ok(self.get(slice)?.is_empty() || !reveals(slice)?.is_empty());
+            // The probe may also precede all data, and the onset lie between. After an outage, empty slices follow it.
             let has_later_data = unexamined == 0 || !self.get(unexamined - 1)?.is_empty();
+            let is_before_onset =
+                |slice| Ok((has_later_data && self.get(slice)?.is_empty()) || !reveals(slice)?.is_empty());
             let mut slice = probe;
-            if has_later_data && is_before_onset(probe)? {
+            if is_before_onset(probe)? {
                 while unexamined < slice {
                     let middle = unexamined.midpoint(slice);
                     if is_before_onset(middle)? { slice = middle } else { unexamined = middle + 1 }
@@ -112,7 +136,11 @@ fn anomalies(window: &Observation, baseline: &Observation) -> BTreeSet<Change> {
 fn changes(window: &Observation, baseline: &Observation, only_anomalies: bool) -> BTreeSet<Change> {
     let mut changes = BTreeSet::new();
     // Against no data, every error log would be a change.
-    for suspect in rank_services(window, baseline).into_iter().filter(|_| !baseline.is_empty()) {
+    for suspect in rank_services(window, baseline, None).into_iter().filter(|_| !baseline.is_empty()) {
+        // Depending on the baseline, one slowdown shows in a request or in its parts, so all slowdowns share a change.
+        if suspect.evidence.iter().any(|of| of.is_anomaly && of.kind.is_latency()) {
+            changes.insert((String::new(), EvidenceKind::RequestLatency, String::new()));
+        }
         let evidence = suspect.evidence.into_iter().filter(|of| of.is_anomaly || !only_anomalies);
         changes.extend(evidence.map(|of| (suspect.service.clone(), of.kind, of.subject)));
     }

@@ -12,6 +12,7 @@ pub mod failure;
 pub mod admission;
 mod peers;
 pub mod trace;
+pub mod timeline;
 pub mod errors;
 pub mod breakdown;
 mod vector;
@@ -20,6 +21,7 @@ pub mod similar;
 pub mod operations;
 pub mod diagnosis;
 pub mod baseline;
+pub mod traits;
 pub mod statistics;
 pub mod doctor;
 

@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::breakdown::REPETITIONS_MIN;
 use super::peers::PeerKind;
-use super::trace::{MARGIN_NANOS, Operation, Operations, Trace, TraceSelection, scan_traces};
+use super::timeline::{STEP_BYTES, Sample, Timeline, step_start};
+use super::trace::{
+    KIND_CONSUMER, KIND_SERVER, MARGIN_NANOS, Operation, Operations, Trace, TraceSelection, scan_traces,
+};
 
 /// A request for the profile of the traces that start in a time range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,7 +21,8 @@ pub struct OperationsRequest {
     pub time_unix_nano: Range<u64>,
 }
 
-/// Statistics of the traces of some shards. Its size depends only on the number of operations.
+/// Statistics of the traces of some shards. Its size depends only on the number of operations. Nodes of version
+/// 0.1.0 omit the requests and all timelines.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationProfile {
     pub traces: u64,
@@ -26,6 +30,9 @@ pub struct OperationProfile {
     pub(super) spans: BTreeMap<(Operation, Option<Callee<String>>), SpanStatistics>,
     /// By the operations of a parent and its child.
     pub(super) children: BTreeMap<(Operation, Operation), ChildStatistics>,
+    /// The spans at which a trace enters a service.
+    #[serde(default)]
+    pub(super) requests: BTreeMap<Operation, RequestStatistics>,
 }
 
 /// What a span calls, by name or by operation number.
@@ -48,7 +55,7 @@ impl Callee<String> {
 /// The greatest value seen, and its trace.
 pub(super) type Example = (u64, [u8; 16]);
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct SpanStatistics {
     pub count: u64,
     /// The sums of the self times in milliseconds, and of their `ln(1 + ms)`.
@@ -60,20 +67,27 @@ pub(super) struct SpanStatistics {
     pub failures: u64,
     /// By start time.
     pub last_failure: Example,
+    #[serde(default)]
+    pub self_times: Timeline,
+    /// The spans that `failures` counts.
+    #[serde(default)]
+    pub failed: Timeline,
 }
 
-impl Merge for SpanStatistics {
-    fn merge(&mut self, other: Self) {
+impl SpanStatistics {
+    pub(super) fn add_all(&mut self, other: &Self) {
         self.count += other.count;
         self.self_ms += other.self_ms;
         self.log_self_ms += other.log_self_ms;
         self.slowest = self.slowest.max(other.slowest);
         self.failures += other.failures;
         self.last_failure = self.last_failure.max(other.last_failure);
+        self.self_times.add_all(&other.self_times);
+        self.failed.add_all(&other.failed);
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct ChildStatistics {
     /// The number of parent spans with such a child.
     pub parents: u64,
@@ -83,6 +97,9 @@ pub(super) struct ChildStatistics {
     pub repeated_ms: f64,
     /// By number of children.
     pub most_calls: Example,
+    /// The spans that `parents` counts.
+    #[serde(default)]
+    pub timeline: Timeline,
 }
 
 impl Merge for ChildStatistics {
@@ -92,65 +109,123 @@ impl Merge for ChildStatistics {
         self.repeated_calls += other.repeated_calls;
         self.repeated_ms += other.repeated_ms;
         self.most_calls = self.most_calls.max(other.most_calls);
+        self.timeline.add_all(&other.timeline);
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct RequestStatistics {
+    pub durations: Timeline,
+    /// By duration in nanoseconds.
+    pub slowest: Example,
+}
+
+impl Merge for RequestStatistics {
+    fn merge(&mut self, other: Self) {
+        self.durations.add_all(&other.durations);
+        self.slowest = self.slowest.max(other.slowest);
     }
 }
 
 impl Merge for OperationProfile {
     fn merge(&mut self, other: Self) {
         self.traces += other.traces;
-        other.spans.into_iter().for_each(|(key, more)| self.spans.entry(key).or_default().merge(more));
+        other.spans.into_iter().for_each(|(key, more)| self.spans.entry(key).or_default().add_all(&more));
         other.children.into_iter().for_each(|(key, more)| self.children.entry(key).or_default().merge(more));
+        other.requests.into_iter().for_each(|(key, more)| self.requests.entry(key).or_default().merge(more));
     }
+}
+
+/// Statistics that are being collected, with the numbers of the last traces that had a span and a failure in them.
+#[derive(Default)]
+struct Entry<T> {
+    statistics: T,
+    last_trace: u64,
+    last_failed_trace: u64,
+}
+
+/// Records the number of the current trace in `last`, and returns whether it was another.
+fn enter_trace(last: &mut u64, current: u64) -> bool {
+    std::mem::replace(last, current) != current
 }
 
 /// An [`OperationProfile`] by operation number.
 #[derive(Default)]
 struct Collector {
+    /// The number of traces, which is also that of the current one.
     traces: u64,
-    spans: HashMap<(u32, Option<Callee<u32>>), SpanStatistics>,
-    children: HashMap<(u32, u32), ChildStatistics>,
+    spans: HashMap<(u32, Option<Callee<u32>>), Entry<SpanStatistics>>,
+    children: HashMap<(u32, u32), Entry<ChildStatistics>>,
+    requests: HashMap<u32, Entry<RequestStatistics>>,
+    /// The number of steps in all timelines.
+    steps: usize,
     scratch: Vec<usize>,
 }
 
 impl Collector {
-    fn add(&mut self, trace: &Trace) {
+    fn add(&mut self, trace: &Trace, time: &Range<u64>) {
         self.traces += 1;
         for (index, span) in trace.spans.iter().enumerate() {
-            let operation = span.operation.number;
-            let service = trace.callee(index).map(|callee| Callee::Service(callee.operation.number));
-            let peer = trace.called_peer(index).filter(|_| service.is_none()).map(|peer| match peer.kind {
-                PeerKind::Host => Callee::Host(peer.id.number),
-                PeerKind::Database | PeerKind::Broker => Callee::Backend(peer.id.number),
-            });
-            let callee = service.or(peer);
-            let nanos = trace.self_time(index);
-            // The children of a call to a peer are its steps, such as connecting.
-            let is_origin = span.has_failed()
-                && (peer.is_some()
-                    || !trace.children(index).iter().any(|child| trace.spans[*child].has_failed()));
-            self.spans.entry((operation, callee)).or_default().merge(SpanStatistics {
-                count: 1,
-                self_ms: nanos as f64 / 1e6,
-                log_self_ms: (nanos as f64 / 1e6).ln_1p(),
-                slowest: (nanos, trace.id),
-                failures: is_origin.into(),
-                last_failure: if is_origin { (span.start, trace.id) } else { Example::default() },
-            });
-            trace.each_child_group(index, &mut self.scratch, |group| {
-                let repeated = if group.len() >= REPETITIONS_MIN { group } else { &[] };
-                let child = trace.spans[group[0]].operation.number;
-                self.children.entry((operation, child)).or_default().merge(ChildStatistics {
-                    parents: 1,
-                    repeating_parents: (!repeated.is_empty()).into(),
-                    repeated_calls: repeated.len() as u64,
-                    repeated_ms: repeated
-                        .iter()
-                        .map(|child| trace.spans[*child].duration() as f64 / 1e6)
-                        .sum(),
-                    most_calls: (group.len() as u64, trace.id),
+            let step = step_start(time, span.start);
+            self.add_span(trace, index, step);
+            self.add_children(trace, index, step);
+            let is_request = [KIND_SERVER, KIND_CONSUMER].contains(&span.kind)
+                || trace.parents[index].map_or(span.parent_id == [0; 8], |parent| {
+                    trace.spans[parent].operation.service_hash != span.operation.service_hash
                 });
-            });
+            if is_request {
+                let Entry { statistics, last_trace, .. } =
+                    self.requests.entry(span.operation.number).or_default();
+                let sample = Sample::duration(span.duration(), enter_trace(last_trace, self.traces));
+                self.steps += usize::from(statistics.durations.add(step, sample));
+                statistics.slowest = statistics.slowest.max((span.duration(), trace.id));
+            }
         }
+    }
+
+    fn add_span(&mut self, trace: &Trace, index: usize, step: u64) {
+        let span = &trace.spans[index];
+        let service = trace.callee(index).map(|callee| Callee::Service(callee.operation.number));
+        let peer = trace.called_peer(index).filter(|_| service.is_none()).map(|peer| match peer.kind {
+            PeerKind::Host => Callee::Host(peer.id.number),
+            PeerKind::Database | PeerKind::Broker => Callee::Backend(peer.id.number),
+        });
+        let Entry { statistics, last_trace, last_failed_trace } =
+            self.spans.entry((span.operation.number, service.or(peer))).or_default();
+        let nanos = trace.self_time(index);
+        let sample = Sample::duration(nanos, enter_trace(last_trace, self.traces));
+        statistics.count += 1;
+        statistics.self_ms += sample.ms;
+        statistics.log_self_ms += sample.logs;
+        statistics.slowest = statistics.slowest.max((nanos, trace.id));
+        self.steps += usize::from(statistics.self_times.add(step, sample));
+
+        // The children of a call to a peer are its steps, such as connecting.
+        let has_failed_child = || trace.children(index).iter().any(|child| trace.spans[*child].has_failed());
+        if span.has_failed() && (peer.is_some() || !has_failed_child()) {
+            statistics.failures += 1;
+            statistics.last_failure = statistics.last_failure.max((span.start, trace.id));
+            let failure = Sample::event(enter_trace(last_failed_trace, self.traces));
+            self.steps += usize::from(statistics.failed.add(step, failure));
+        }
+    }
+
+    fn add_children(&mut self, trace: &Trace, index: usize, step: u64) {
+        let parent = trace.spans[index].operation.number;
+        trace.each_child_group(index, &mut self.scratch, |group| {
+            let child = trace.spans[group[0]].operation.number;
+            let Entry { statistics, last_trace, .. } = self.children.entry((parent, child)).or_default();
+            statistics.parents += 1;
+            statistics.most_calls = statistics.most_calls.max((group.len() as u64, trace.id));
+            let call = Sample::event(enter_trace(last_trace, self.traces));
+            self.steps += usize::from(statistics.timeline.add(step, call));
+            if group.len() >= REPETITIONS_MIN {
+                statistics.repeating_parents += 1;
+                statistics.repeated_calls += group.len() as u64;
+                statistics.repeated_ms +=
+                    group.iter().map(|child| trace.spans[*child].duration() as f64 / 1e6).sum::<f64>();
+            }
+        });
     }
 }
 
@@ -169,7 +244,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &OperationsRequest) -> Result<Op
         &mut operations,
         &mut |trace| {
             if time.contains(&trace.start()) {
-                collector.add(trace);
+                collector.add(trace, time);
             }
             let keys = collector.spans.len() + collector.children.len();
             if keys > limit {
@@ -179,7 +254,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &OperationsRequest) -> Result<Op
                 );
                 return Err(QueryError::new(QueryErrorKind::Limit, message));
             }
-            Ok(memory.resize(keys * KEY_BYTES)?)
+            Ok(memory.resize((keys + collector.requests.len()) * KEY_BYTES + collector.steps * STEP_BYTES)?)
         },
     )?;
     memory.keep();
@@ -189,17 +264,20 @@ pub fn leaf(context: &LeafContext<'_>, request: &OperationsRequest) -> Result<Op
     };
     let mut profile = OperationProfile { traces: collector.traces, ..OperationProfile::default() };
     // Sorted, so that sums do not depend on the order of the hash table.
-    for ((operation, callee), statistics) in BTreeMap::from_iter(collector.spans) {
+    for ((operation, callee), entry) in BTreeMap::from_iter(collector.spans) {
         let callee = match callee {
             Some(Callee::Service(number)) => Some(Callee::Service(name(number)?.service)),
             Some(Callee::Backend(number)) => Some(Callee::Backend(name(number)?.name)),
             Some(Callee::Host(number)) => Some(Callee::Host(name(number)?.name)),
             None => None,
         };
-        profile.spans.entry((name(operation)?, callee)).or_default().merge(statistics);
+        profile.spans.entry((name(operation)?, callee)).or_default().add_all(&entry.statistics);
     }
-    for ((parent, child), statistics) in collector.children {
-        profile.children.insert((name(parent)?, name(child)?), statistics);
+    for ((parent, child), entry) in collector.children {
+        profile.children.insert((name(parent)?, name(child)?), entry.statistics);
+    }
+    for (operation, entry) in collector.requests {
+        profile.requests.insert(name(operation)?, entry.statistics);
     }
     Ok(profile)
 }

@@ -25,6 +25,7 @@ use super::errors::{ErrorGroup, ErrorSource, ErrorsRequest};
 use super::operations::OperationsRequest;
 use super::patterns::{LineCounts, Pattern, PatternsRequest};
 use super::similar::{self, SimilarRequest, SimilarTraces, embed};
+use super::timeline::steps;
 use super::trace::{Operations, Trace};
 use super::{VectorCache, doctor, errors, operations, patterns};
 
@@ -401,26 +402,24 @@ fn observe(work_ms: u64, network_ms: u64, change: impl Fn(&mut Vec<SpanRow>)) ->
     };
     let profile =
         run(&in_memory((1..=150).map(request)), operations::leaf, OperationsRequest { time_unix_nano: HOUR });
-    Observation { duration_nanos: 1, profile, ..Observation::default() }
+    Observation { steps: steps(&HOUR), profile, ..Observation::default() }
 }
 
 #[test]
 fn diagnosis_blames_faulty_service_only_in_unhealthy_window() {
     let baseline = observe(0, 0, |_| ());
     let first = |window: Observation| {
-        let Suspect { service, evidence, .. } = rank_services(&window, &baseline).swap_remove(0);
+        let Suspect { service, evidence, .. } = rank_services(&window, &baseline, None).swap_remove(0);
         assert!(evidence[0].is_anomaly, "{evidence:?}");
         (service, evidence[0].kind)
     };
-    assert_eq!(rank_services(&observe(1, 1, |_| ()), &baseline), []);
+    assert_eq!(rank_services(&observe(1, 1, |_| ()), &baseline, None), []);
     assert_eq!(first(observe(200, 0, |_| ())), ("cart".to_owned(), EvidenceKind::LocalLatency));
     assert_eq!(first(observe(0, 200, |_| ())), ("cart".to_owned(), EvidenceKind::CallLatency));
     let fail_from_cart =
         |rows: &mut Vec<SpanRow>| rows[..3].iter_mut().for_each(|row| row.span.status_code = 2);
     assert_eq!(first(observe(0, 0, fail_from_cart)), ("cart".to_owned(), EvidenceKind::Failures));
     assert_eq!(first(observe(0, 0, |rows| rows.truncate(4))), ("db".to_owned(), EvidenceKind::MissingCalls));
-    let outage = Observation { duration_nanos: 1, ..Observation::default() };
-    assert_eq!(first(outage), ("cart".to_owned(), EvidenceKind::MissingSpans));
 
     let repeat = |rows: &mut Vec<SpanRow>| {
         let copy = |number: u64| SpanRow {
@@ -452,7 +451,7 @@ fn diagnosis_blames_a_peer_that_sends_no_spans() {
     for (window, kind) in
         [(with_database(200, 0), EvidenceKind::CallLatency), (with_database(0, 2), EvidenceKind::Failures)]
     {
-        let suspects = rank_services(&window, &with_database(0, 0));
+        let suspects = rank_services(&window, &with_database(0, 0), None);
         let found = Vec::from_iter(suspects.iter().map(|of| (&*of.service, of.is_peer, of.evidence[0].kind)));
         assert_eq!(found, [("cart", true, kind), ("cart", false, kind)]);
     }
@@ -498,12 +497,12 @@ fn doctor_examines_the_present_behind_many_future_rows() {
 #[test]
 fn error_log_anomaly_requires_baseline_logs() {
     let logs = in_memory([Rows::Logs((0..50).map(|ordinal| log("cart", ordinal, 17, "down")).collect())]);
-    let error_logs =
-        run(&logs, errors::leaf, ErrorsRequest { time_unix_nano: HOUR, ..ErrorsRequest::default() });
-    let window = Observation { error_logs, ..Observation::default() };
+    let request =
+        ErrorsRequest { time_unix_nano: HOUR, source: Some(ErrorSource::Log), ..ErrorsRequest::default() };
+    let empty = Observation { steps: steps(&HOUR), ..Observation::default() };
+    let window = Observation { error_logs: run(&logs, errors::leaf, request), ..empty.clone() };
     let is_anomaly = |lacks_logs| {
-        rank_services(&window, &Observation { lacks_logs, ..Observation::default() })[0].evidence[0]
-            .is_anomaly
+        rank_services(&window, &Observation { lacks_logs, ..empty.clone() }, None)[0].is_anomalous()
     };
     assert_eq!([false, true].map(is_anomaly), [true, false]);
 }

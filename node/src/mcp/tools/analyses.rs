@@ -30,8 +30,8 @@ pub(super) struct Diagnose {
 impl Tool for Diagnose {
     const NAME: &str = "diagnose";
     const DESCRIPTION: &str = "Find the cause of an incident. Compares the latency, failures and error logs of a time \
-        range with a baseline, and ranks the services, databases, brokers and outside hosts that changed, with example \
-        traces.";
+        range with a baseline, and ranks the services, databases, brokers and outside hosts that changed, with start \
+        times, example traces, and the attribute values and version that set the failed or slow spans apart.";
     const DEFAULT_START: Option<&str> = Some("15m before `end`");
     const EXAMPLE: &str = r#"{"start": "10m", "baseline_start": "3h", "baseline_end": "2h"}"#;
 
@@ -62,7 +62,7 @@ impl Tool for Diagnose {
         let rows = services.iter().take(SUSPECTS_MAX).zip(1..).flat_map(|(suspect, rank)| {
             let kind = if suspect.is_peer { "a database, broker or outside host; " } else { "" };
             let heading = format!("{rank}. {} ({kind}score {:.1})", short(&suspect.service), suspect.score);
-            [heading].into_iter().chain(suspect.evidence.iter().map(evidence))
+            [heading].into_iter().chain(suspect.evidence.iter().flat_map(evidence))
         });
         report.rows_within(SUSPECT_BYTES_MAX, rows, "they are less likely");
         if services.len() > SUSPECTS_MAX {
@@ -80,20 +80,25 @@ impl Tool for Diagnose {
 }
 
 fn evidence(
-    Evidence { kind, subject, expected, observed, is_anomaly, example_trace_id }: &Evidence,
-) -> String {
+    Evidence { kind, subject, expected, observed, is_anomaly, start, example_trace_id, spans }: &Evidence,
+) -> Vec<String> {
     let times = || format!("{} instead of {}", duration(*observed), duration(*expected));
     let counts = |noun| format!("{} {noun} instead of {expected:.0}", number(*observed));
     let change = match kind {
         EvidenceKind::LocalLatency => format!("self time {}", times()),
         EvidenceKind::CallLatency => format!("time outside the callee's spans {}", times()),
+        EvidenceKind::RequestLatency => format!("duration {}", times()),
         EvidenceKind::Failures => counts("failed spans"),
         EvidenceKind::ErrorLogs => counts("error logs"),
         EvidenceKind::MissingCalls => counts("calls"),
+        EvidenceKind::MissingRequests => counts("requests"),
         EvidenceKind::MissingSpans => counts("spans"),
     };
     let example = example_trace_id.as_ref().map(|id| format!(" (trace {id})")).unwrap_or_default();
-    format!("  {} {change}: {}{example}", if *is_anomaly { '!' } else { '-' }, short(subject))
+    let since = start.as_ref().map(|start| format!(" since {}", time(start))).unwrap_or_default();
+    let line =
+        format!("  {} {change}{since}: {}{example}", if *is_anomaly { '!' } else { '-' }, short(subject));
+    [line].into_iter().chain(spans.as_ref().map(|spans| format!("    {spans}"))).collect()
 }
 
 fn repeated(RepeatedCalls { call, calls_max, is_new, example_trace_id, .. }: &RepeatedCalls) -> String {

@@ -1,22 +1,18 @@
-//! The endpoints for similar traces, trace breakdowns, error groups and anomalies.
+//! The endpoints for similar traces, trace breakdowns and error groups.
 
 use std::cmp::Reverse;
-use std::ops::Range;
-use std::sync::Arc;
 
 use axum::extract::Path;
-use oteld_api::analysis::{self as api, AnomalyParameters, ErrorParameters, SimilarParameters};
+use oteld_api::analysis::{self as api, ErrorParameters, SimilarParameters};
 use oteld_api::data::{self, NoParameters};
 use oteld_query::QueryError;
 use oteld_query::analysis::breakdown::Breakdown;
-use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind};
 use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, ErrorsRequest};
 use oteld_query::analysis::similar::{SimilarRequest, embed};
 use oteld_query::analysis::{Operation, TraceOverview};
 
-use super::baseline::{default_baseline, observe};
 use super::render::{milliseconds, respond, timestamp};
-use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid, ordered};
+use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, invalid, ordered};
 use super::spans::fetch;
 use crate::read::execute::{self, run_merged};
 use crate::read::leaf_client::QueryOutcome;
@@ -24,7 +20,6 @@ use crate::read::leaf_client::QueryOutcome;
 const DEFAULT_THRESHOLD: f64 = 0.5;
 /// By default, the search for similar traces extends this far before and after the given trace.
 const SIMILAR_RADIUS_NANOS: u64 = 24 * HOUR_NANOS;
-const DEFAULT_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
 
 pub(super) async fn similar(
     Path(id): Path<String>,
@@ -67,7 +62,7 @@ fn overview(of: TraceOverview) -> api::TraceOverview {
     api::TraceOverview { trace, spans: of.spans, failed_spans: of.failed_spans }
 }
 
-fn call(parent: Operation, child: Operation) -> api::Call {
+pub(super) fn call(parent: Operation, child: Operation) -> api::Call {
     api::Call {
         parent_service: parent.service,
         parent_operation: parent.name,
@@ -159,92 +154,4 @@ fn error_group((id, group): (u64, ErrorGroup)) -> api::ErrorGroup {
         last_seen: timestamp(group.last_unix_nano),
         example_trace_ids: group.examples.iter().map(|(_, id)| hex::encode(id)).collect(),
     }
-}
-
-pub(super) async fn anomalies(ApiRequest(context, parameters): ApiRequest<AnomalyParameters>) -> ApiResult {
-    let AnomalyParameters { start, end, baseline_start, baseline_end, limit } = &parameters;
-    let limit = context.limit(*limit, 10)?;
-    let names = ["baseline_start", "baseline_end"];
-    let now = context.named_range(["start", "end"], [start, end], DEFAULT_WINDOW_NANOS, None)?;
-    if now.start == 0 && baseline_end.is_none() {
-        return Err(invalid(
-            "start",
-            "no baseline can precede it: choose a later time, or set `baseline_end`",
-        )
-        .into());
-    }
-    let before = context.named_range(names, [baseline_start, baseline_end], HOUR_NANOS, Some(now.start))?;
-    let window = observe(&context, &now).await?.map(Arc::new);
-    let (before, baseline) = if baseline_start.is_none() && baseline_end.is_none() {
-        default_baseline(&context, now.start, &window.value).await?
-    } else {
-        (before.clone(), observe(&context, &before).await?)
-    };
-    let render = move || {
-        let mut warnings = [window.incomplete, baseline.incomplete].concat();
-        warnings.sort();
-        warnings.dedup();
-        let now_observed = &window.value;
-        let before_observed = &baseline.value;
-        let mut period =
-            |name: &str, time: Range<u64>, traces| {
-                warnings.extend((traces == 0).then(|| {
-                    format!("the {name} has no traces, so latencies and failures were not compared")
-                }));
-                api::Period { start: timestamp(time.start), end: timestamp(time.end), traces }
-            };
-        let suspects = diagnosis::rank_services(now_observed, before_observed);
-        let repeated = diagnosis::repeated_calls(&now_observed.profile, &before_observed.profile);
-        let body = api::Anomalies {
-            is_anomalous: suspects
-                .iter()
-                .flat_map(|suspect| &suspect.evidence)
-                .any(|evidence| evidence.is_anomaly),
-            window: period("window", now, now_observed.profile.traces),
-            baseline: period("baseline", before, before_observed.profile.traces),
-            services: suspects.into_iter().take(limit).map(suspect).collect(),
-            repeated_calls: repeated.into_iter().take(limit).map(repeated_calls).collect(),
-            warnings,
-        };
-        respond(&body, &body.warnings, window.budget)
-    };
-    Ok(context.state.env.tasks.blocking(render).await?)
-}
-
-fn suspect(diagnosis::Suspect { service, is_peer, score, evidence }: diagnosis::Suspect) -> api::Suspect {
-    let convert = |Evidence { kind, subject, expected, observed, is_anomaly, example_trace_id, .. }| {
-        let kind = match kind {
-            EvidenceKind::LocalLatency => api::EvidenceKind::LocalLatency,
-            EvidenceKind::CallLatency => api::EvidenceKind::CallLatency,
-            EvidenceKind::Failures => api::EvidenceKind::Failures,
-            EvidenceKind::ErrorLogs => api::EvidenceKind::ErrorLogs,
-            EvidenceKind::MissingCalls => api::EvidenceKind::MissingCalls,
-            EvidenceKind::MissingSpans => api::EvidenceKind::MissingSpans,
-        };
-        api::Evidence {
-            kind,
-            subject,
-            expected,
-            observed,
-            is_anomaly,
-            example_trace_id: example_trace_id.map(hex::encode),
-        }
-    };
-    api::Suspect { service, is_peer, score, evidence: evidence.into_iter().map(convert).collect() }
-}
-
-fn repeated_calls(of: diagnosis::RepeatedCalls) -> api::RepeatedCalls {
-    let diagnosis::RepeatedCalls {
-        parent,
-        child,
-        parents,
-        calls,
-        calls_max,
-        total_ms,
-        is_new,
-        example_trace_id,
-    } = of;
-    let call = call(parent, child);
-    let example_trace_id = hex::encode(example_trace_id);
-    api::RepeatedCalls { call, parents, calls, calls_max, total_ms, is_new, example_trace_id }
 }

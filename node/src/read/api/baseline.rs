@@ -10,6 +10,7 @@ use oteld_query::analysis::baseline::{History, LAST_HOUR, MissingSlice};
 use oteld_query::analysis::diagnosis::Observation;
 use oteld_query::analysis::errors::{ErrorSource, ErrorsRequest};
 use oteld_query::analysis::operations::OperationsRequest;
+use oteld_query::analysis::timeline;
 use oteld_query::versions::{SourceVersions, VersionsRequest};
 use tokio::time::Instant;
 
@@ -18,13 +19,22 @@ use super::request::Context;
 use crate::read::execute::{merge, run_merged};
 use crate::read::leaf_client::QueryOutcome;
 
-/// Reads the baseline of `window`, which starts at `start_unix_nano`, and returns its time range too. If the time before the
-/// last hour cannot be searched, the baseline is that hour, with a warning.
+/// What a window is compared with.
+#[derive(Default)]
+pub(super) struct Baseline {
+    pub time_unix_nano: Range<u64>,
+    pub observation: Observation,
+    /// What has been read from its start to the window, if an incident lies between the two.
+    pub history: Option<Observation>,
+}
+
+/// Reads the baseline of `window`, which starts at `start_unix_nano`. If the time before the last hour cannot be searched,
+/// the baseline is that hour, with a warning.
 pub(super) async fn default_baseline(
     context: &Context,
     start_unix_nano: u64,
     window: &Arc<Observation>,
-) -> Result<(Range<u64>, QueryOutcome<Observation>), QueryError> {
+) -> Result<QueryOutcome<Baseline>, QueryError> {
     // A search that is too slow must leave time for a result.
     let deadline = Instant::now() + Duration::from_millis(context.state.limits.timeout_ms / 2);
     let budget = context.state.leaf_client.budget(&context.tenant);
@@ -58,14 +68,15 @@ pub(super) async fn default_baseline(
             .push(format!("the baseline may include an incident, because its onset is unknown: {cause}"));
         break LAST_HOUR;
     };
-    let time = History::time(start_unix_nano, &slices);
-    let combine = move || QueryOutcome {
-        value: history.combine(slices).expect("the selected slices have been observed"),
-        incomplete,
-        budget,
-        ..QueryOutcome::default()
+    let combine = move || {
+        let value = Baseline {
+            time_unix_nano: History::time(start_unix_nano, &slices),
+            history: history.since(&slices),
+            observation: history.combine(slices).expect("the selected slices have been observed"),
+        };
+        QueryOutcome { value, incomplete, budget, ..QueryOutcome::default() }
     };
-    Ok((time, merge(&context.state, combine).await))
+    Ok(merge(&context.state, combine).await)
 }
 
 /// Summarizes the traces and error logs of a time range.
@@ -89,10 +100,11 @@ pub(super) async fn observe(
         let SourceVersions(sources) = run_merged(&context.state, &context.tenant, request).await?.value;
         lacks_logs = sources.is_empty();
     }
-    Ok(profile.map(|profile| Observation {
-        duration_nanos: time.end - time.start,
-        profile,
-        error_logs,
-        lacks_logs,
-    }))
+    // The future is no silence.
+    let mut steps = timeline::steps(time);
+    if time.contains(&context.now_unix_nano) {
+        steps.retain(|step| step.start <= context.now_unix_nano);
+        steps.last_mut().expect("a step includes the present").end = context.now_unix_nano + 1;
+    }
+    Ok(profile.map(|profile| Observation { steps, profile, error_logs, lacks_logs }))
 }

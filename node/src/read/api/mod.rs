@@ -10,6 +10,9 @@ mod search;
 mod metrics;
 mod analyses;
 mod baseline;
+mod traits;
+mod anomalies;
+pub(crate) mod clues;
 mod services;
 mod rollups;
 mod export;
@@ -40,7 +43,8 @@ pub fn router() -> Router<ReadState> {
         .route(analysis::SIMILAR_PATH, get(analyses::similar))
         .route(analysis::BREAKDOWN_PATH, get(analyses::breakdown))
         .route(analysis::ERRORS_PATH, get(analyses::errors))
-        .route(analysis::ANOMALIES_PATH, get(analyses::anomalies))
+        .route(analysis::ANOMALIES_PATH, get(anomalies::report))
+        .route(analysis::CLUES_PATH, get(clues::report))
         .route(STATISTICS_PATH, get(services::statistics))
         .route(ROLLUPS_PATH, get(rollups::status))
         .route(EXPORT_PATH, get(export::page))

@@ -64,12 +64,19 @@ impl<P: DeserializeOwned> FromRequestParts<ReadState> for ApiRequest<P> {
                 text.split_once(": ").map_or(&*text, |(_, cause)| cause)
             ))
         })?;
-        let now_unix_nano = state.env.clock.now_unix_nanos();
-        Ok(ApiRequest(Context { state: state.clone(), tenant, now_unix_nano }, parameters))
+        Ok(ApiRequest(Context::new(state, &tenant), parameters))
     }
 }
 
 impl Context {
+    pub(super) fn new(state: &ReadState, tenant: &Tenant) -> Self {
+        Context {
+            state: state.clone(),
+            tenant: tenant.clone(),
+            now_unix_nano: state.env.clock.now_unix_nanos(),
+        }
+    }
+
     /// Parses an optional time into Unix nanoseconds.
     pub(super) fn time(&self, name: &str, time: &Option<Time>) -> Result<Option<u64>, QueryError> {
         let Some(Time(text)) = time else { return Ok(None) };
@@ -100,7 +107,7 @@ impl Context {
         ordered(names, self.time(names[0], start)?.unwrap_or(end.saturating_sub(length_nanos))..end)
     }
 
-    pub(super) fn limit(&self, limit: Option<usize>, default: usize) -> Result<usize, QueryError> {
+    pub(crate) fn limit(&self, limit: Option<usize>, default: usize) -> Result<usize, QueryError> {
         let max = self.state.limits.entries_max;
         match limit {
             None => Ok(default.min(max)),

@@ -81,6 +81,7 @@ async fn an_invalid_parameter_is_named() {
         ("/api/v1/metrics?step=0s", 400, "`step`"),
         ("/api/v1/metrics?query=sum(", 400, "`query`"),
         ("/api/v1/anomalies?start=0", 400, "`start`"),
+        ("/api/v1/clues?service=", 400, "`service`"),
         ("/api/v1/services/stats?limit=0", 400, "`limit`"),
         ("/api/v1/errors?source=metric", 400, "source"),
         ("/api/v1/anomalies?baseline_start=now", 400, "`baseline_start`"),
@@ -103,6 +104,7 @@ async fn a_partial_result_has_warnings_and_is_not_cached() {
         "/api/v1/metrics?query=up",
         "/api/v1/errors",
         "/api/v1/anomalies",
+        "/api/v1/clues",
         "/api/v1/services/stats",
     ];
     for uri in of_trace.iter().map(String::as_str).chain(others) {

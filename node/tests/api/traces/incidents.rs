@@ -1,10 +1,10 @@
-//! Tests error groups and the default baseline of anomalies on generated spans and logs.
+//! Tests error groups, anomalies and clues on generated spans and logs.
 
 use std::ops::Range;
 
 use axum::body::Body;
 use http::Request;
-use oteld_api::analysis::{Anomalies, Errors, EvidenceKind};
+use oteld_api::analysis::{Anomalies, Clues, Errors, EvidenceKind};
 use oteld_columnar::model::{AnyValue, LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow, Tenant};
 use serde::de::DeserializeOwned;
 
@@ -126,5 +126,79 @@ async fn usual_and_past_failures_keep_the_last_hour() {
     let periodic = Vec::from_iter((0..20).map(|period| 30 * period..30 * period + 15));
     for incidents in [&[][..], &[0..300, 300..600], &[20..50, 100..130], &periodic] {
         assert_eq!(diagnose(&[traffic("pay", 600, incidents)], "").await, (15, vec![]), "{incidents:?}");
+    }
+}
+
+#[tokio::test]
+async fn start_up_without_failures_is_no_baseline() {
+    for minutes in [16, 31] {
+        let has_failed = |age: u64| age.is_multiple_of(50) && age < 60 * minutes - 70;
+        let spans = (1..=60 * minutes).map(|age| request("pay", age, has_failed(age)));
+        assert_eq!(diagnose(&[Rows::Traces(spans.collect())], "").await, (15, vec![]), "{minutes}");
+    }
+}
+
+/// Returns a request every 5 seconds for `minutes`, in which `web` calls `pay`, and some to the healthy `cart`. In the
+/// last 10 minutes, those of one branch fail, and `pay` logs an error for each.
+fn failing_branch(minutes: u64) -> [Rows; 3] {
+    let mut spans = Vec::new();
+    let mut logs = Vec::new();
+    for number in 0..12 * minutes {
+        let is_harbour = number.is_multiple_of(3);
+        let has_failed = is_harbour && number < 120;
+        let caller = request("web", 5 * number + 1, has_failed);
+        let span = Span {
+            span_id: [2; 8],
+            parent_span_id: caller.span.span_id,
+            status_message: if has_failed { "no such branch" } else { "" }.into(),
+            attributes: [("branch", if is_harbour { "harbour" } else { "centre" })].into_iter().collect(),
+            ..caller.span.clone()
+        };
+        let record = LogRecord {
+            time_unix_nano: span.start_time_unix_nano,
+            severity_number: 17,
+            body: format!("cannot charge order {number}\n  at pay.py").as_str().into(),
+            trace_id: span.trace_id,
+            ..LogRecord::default()
+        };
+        let row = LogRow { stream: stream("pay"), request: RequestId(1), ordinal: number as u32, record };
+        logs.extend(has_failed.then_some(row));
+        spans.extend([caller, SpanRow { stream: stream("pay"), span }]);
+    }
+    [Rows::Traces(spans), Rows::Logs(logs), traffic("cart", minutes, &[])]
+}
+
+#[tokio::test]
+async fn anomaly_has_its_start_and_the_traits_of_its_spans() {
+    let rows = failing_branch(75);
+    let found: Anomalies = get(&rows, "/api/v1/anomalies?").await;
+    let evidence = &found.services[0].evidence[0];
+    let start = chrono::DateTime::parse_from_rfc3339(evidence.start.as_ref().unwrap()).unwrap().timestamp();
+    assert!(start.abs_diff(T0 as i64 - 600) <= 60, "{evidence:?}");
+    assert_eq!(evidence.spans.as_ref().unwrap().to_string(), "40 failed spans: all with branch = harbour");
+    let found: Anomalies = get(&rows, "/api/v1/anomalies?traits=false").await;
+    assert_eq!(found.services[0].evidence[0].spans, None);
+}
+
+#[tokio::test]
+async fn clues_explain_an_anomaly_or_else_the_most_frequent_error() {
+    let anomaly = "pay: 40 failed spans of GET instead of 0";
+    for (minutes, parameters, cause) in [
+        (75, "", anomaly),
+        (75, "service=web", anomaly),
+        (10, "service=pay", "pay: 40 failed spans: no such branch"),
+    ] {
+        let clues: Clues = get(&failing_branch(minutes), &format!("/api/v1/clues?{parameters}")).await;
+        assert_eq!((clues.service.as_deref(), clues.cause.as_deref()), (Some("pay"), Some(cause)));
+        assert_eq!(clues.traits, ["all with branch = harbour"]);
+        assert!(clues.spans_query.unwrap().contains(r#"resource.service.name = "pay" && name = "GET""#));
+        let trace = clues.trace.unwrap();
+        let log = clues.log.unwrap();
+        assert!(trace.is_failed && log.query.contains(&trace.trace_id), "{trace:?} {log:?}");
+        assert_eq!(log.line, "cannot charge order 0");
+    }
+    for (minutes, parameters) in [(75, "service=cart"), (10, "")] {
+        let clues: Clues = get(&failing_branch(minutes), &format!("/api/v1/clues?{parameters}")).await;
+        assert_eq!(clues, Clues::default(), "{parameters}");
     }
 }

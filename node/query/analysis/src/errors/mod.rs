@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::occurrence::{Occurrence, Report, scan_logs, scan_spans, truncated};
 use super::mask::with_sorted_fields;
+use super::timeline::{STEP_BYTES, Sample, Timeline, step_start};
 
 /// Maximum number of groups in one reply. Errors of further groups are only counted in total.
 const GROUPS_MAX: usize = 10_000;
@@ -64,6 +65,9 @@ pub struct ErrorGroup {
     pub last_unix_nano: u64,
     /// The latest distinct traces, each with the time of its error, newest first.
     pub examples: Vec<(u64, [u8; 16])>,
+    /// The errors by step, if the request selects only logs. Nodes of version 0.1.0 omit it.
+    #[serde(default, skip_serializing_if = "Timeline::is_empty")]
+    pub(crate) timeline: Timeline,
 }
 
 /// The texts of one error, each truncated to 2 KiB. Absent ones are empty.
@@ -83,6 +87,12 @@ impl ErrorText {
 }
 
 impl ErrorGroup {
+    /// Returns the number of errors, or a lower one if they all belong to a few traces, such as those of a retry loop.
+    pub(crate) fn independent_errors(&self) -> u64 {
+        let has_all_traces = (1..EXAMPLES_MAX).contains(&self.examples.len());
+        if has_all_traces { self.examples.len().max(self.timeline.steps().len()) as u64 } else { self.count }
+    }
+
     /// Adds `count` errors within `first..=last`. `text` returns the texts of the latest.
     fn add(&mut self, count: u64, (first, last): (u64, u64), text: impl FnOnce() -> ErrorText) {
         self.count += count;
@@ -132,6 +142,7 @@ impl Merge for ErrorGroups {
             known.add_field_order(&group.pattern, &group.signature);
             known.add(group.count, (group.first_unix_nano, group.last_unix_nano), || group.latest);
             group.examples.into_iter().for_each(|example| known.add_example(example));
+            known.timeline.add_all(&group.timeline);
         }
     }
 }
@@ -212,6 +223,7 @@ impl<'a> Collector<'a> {
                     first_unix_nano: time,
                     last_unix_nano: time,
                     examples: Vec::new(),
+                    timeline: Timeline::default(),
                 })
             }
         };
@@ -220,6 +232,11 @@ impl<'a> Collector<'a> {
         group.add(1, (time, time), || identity.text());
         if trace_id != [0; 16] {
             group.add_example((time, trace_id));
+        }
+        if self.request.source == Some(ErrorSource::Log)
+            && group.timeline.add(step_start(&self.request.time_unix_nano, time), Sample::event(true))
+        {
+            self.budget.reserve(STEP_BYTES)?;
         }
         self.text_bytes = self.text_bytes + group.latest.len() - text_bytes;
         if self.text_bytes > self.texts.bytes() {

@@ -1,0 +1,226 @@
+//! Finds the operations, calls and requests that became slower.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::observation::Period;
+use super::significance::{Level, Point, surprise_min, surprise_of_durations};
+use super::{
+    ANOMALY_SCORE_MIN, BURST_TRACES_MIN, Comparison, EVIDENCE_SCORE_MIN, Evidence, EvidenceKind,
+    MINUTE_NANOS, Name, Services, growth,
+};
+use crate::operations::{Callee, OperationProfile, SpanStatistics};
+use crate::timeline::{Sample, Timeline, total};
+use crate::trace::Operation;
+
+/// Added to both times of a ratio, so that changes of very short operations do not count.
+const LATENCY_FLOOR_MS: f64 = 5.0;
+/// An operation needs this many spans in both periods to be ranked, and this many traces to be an anomaly.
+const RANKED_SPANS_MIN: u64 = 2;
+const ANOMALOUS_TRACES_MIN: u64 = 3;
+/// A slowdown of only the end of the window must last this long, and have this many slow steps. The cold caches after a
+/// restart cause shorter ones.
+const RECENT_NANOS_MIN: u64 = 3 * MINUTE_NANOS;
+const RECENT_STEPS_MIN: usize = 4;
+
+/// The durations of one operation in one period.
+#[derive(Clone, Copy)]
+struct Durations<'a> {
+    total: Sample,
+    steps: &'a [(u64, Sample)],
+}
+
+impl<'a> Durations<'a> {
+    fn of(timeline: &'a Timeline) -> Self {
+        Durations { total: timeline.total(), steps: timeline.steps() }
+    }
+
+    fn of_self_times(spans: &'a SpanStatistics) -> Self {
+        let durations = Durations::of(&spans.self_times);
+        if durations.total.count == spans.count {
+            return durations;
+        }
+        // Nodes of version 0.1.0 send only these sums.
+        let SpanStatistics { count, self_ms: ms, log_self_ms: logs, .. } = *spans;
+        Durations { total: Sample { count, traces: count, ms, logs, squared_logs: 0.0 }, steps: &[] }
+    }
+}
+
+pub(super) fn compare<'a>(comparison: &Comparison<'a>, services: &mut Services<'a>) {
+    let mut slow = SlowOperations::new(comparison.window.profile);
+    compare_self_times(comparison, &mut slow, services);
+    compare_requests(comparison, &mut slow, services);
+}
+
+fn compare_self_times<'a>(
+    comparison: &Comparison<'a>,
+    slow: &mut SlowOperations<'a>,
+    services: &mut Services<'a>,
+) {
+    let Comparison { window, baseline, .. } = comparison;
+    let mut pairs = Vec::new();
+    for (key, now) in &window.profile.spans {
+        let before = baseline.profile.spans.get(key);
+        let before = before.filter(|before| before.count.min(now.count) >= RANKED_SPANS_MIN);
+        pairs.extend(before.map(|before| (key, now, before)));
+    }
+    for &(key @ (operation, callee), now, before) in &pairs {
+        let durations = Durations::of_self_times(now);
+        let usual = Durations::of_self_times(before);
+        let slowdown = find_slowdown(comparison, operation, durations, usual, pairs.len());
+        let (kind, subject) = match callee {
+            Some(callee) => (EvidenceKind::CallLatency, format!("{operation} -> {}", callee.name())),
+            None => (EvidenceKind::LocalLatency, operation.name.clone()),
+        };
+        let mut evidence =
+            describe(kind, subject, operation, slowdown.unwrap_or(durations.total), usual.total);
+        evidence.example_trace_id = Some(now.slowest.1);
+        if let Some(slowdown) = slowdown {
+            slow.insert(operation);
+            evidence.is_anomaly = true;
+            evidence.start_unix_nano = comparison
+                .find_start(midpoint(slowdown, usual.total), |period: &Period<'a>| {
+                    points(period.profile.spans.get(key).map(|spans| &spans.self_times))
+                });
+        }
+        let caller = Name::service(&operation.service);
+        for name in BTreeSet::from_iter([caller].into_iter().chain(callee.as_ref().map(Name::callee))) {
+            let scores = services.entry(name).or_default();
+            scores.is_host |= matches!(callee, Some(Callee::Host(host)) if host == name.text);
+            let greatest = match callee {
+                Some(callee) => scores.edges.entry((&operation.service, callee.name())).or_default(),
+                None => &mut scores.local,
+            };
+            *greatest = greatest.max(evidence.score);
+            if evidence.is_anomaly || evidence.score >= EVIDENCE_SCORE_MIN {
+                scores.evidence.push(evidence.clone());
+            }
+        }
+    }
+}
+
+/// Finds the requests that became slower although none of their parts did, as when they make more calls.
+fn compare_requests<'a>(
+    comparison: &Comparison<'a>,
+    slow: &mut SlowOperations<'a>,
+    services: &mut Services<'a>,
+) {
+    let Comparison { window, baseline, .. } = comparison;
+    let mut found = Vec::new();
+    for (operation, now) in &window.profile.requests {
+        let Some(before) = baseline.profile.requests.get(operation) else { continue };
+        let usual = Durations::of(&before.durations);
+        let comparisons = window.profile.requests.len();
+        let Some(slowdown) =
+            find_slowdown(comparison, operation, Durations::of(&now.durations), usual, comparisons)
+        else {
+            continue;
+        };
+        let start_unix_nano =
+            comparison.find_start(midpoint(slowdown, usual.total), |period: &Period<'a>| {
+                points(period.profile.requests.get(operation).map(|requests| &requests.durations))
+            });
+        let change =
+            describe(EvidenceKind::RequestLatency, operation.name.clone(), operation, slowdown, usual.total);
+        let example_trace_id = Some(now.slowest.1);
+        found.push((operation, Evidence { is_anomaly: true, start_unix_nano, example_trace_id, ..change }));
+    }
+
+    // A request usually takes longer than those that it makes, so this order has callees before their callers.
+    found.sort_by(|(_, a), (_, b)| a.expected.total_cmp(&b.expected));
+    for (operation, evidence) in found {
+        if slow.insert(operation) {
+            let scores = services.entry(Name::service(&operation.service)).or_default();
+            scores.local = scores.local.max(evidence.score);
+            scores.evidence.push(evidence);
+        }
+    }
+}
+
+/// Returns the spans of the whole window, or of its end, if they are anomalously slow.
+fn find_slowdown(
+    comparison: &Comparison<'_>,
+    operation: &Operation,
+    now: Durations<'_>,
+    usual: Durations<'_>,
+    comparisons: usize,
+) -> Option<Sample> {
+    if usual.total.traces < ANOMALOUS_TRACES_MIN || !comparison.baseline.is_baseline_of(&operation.service) {
+        return None;
+    }
+    let usual_ms = usual.total.geometric_mean_ms();
+    let is_slow =
+        |of: &Sample| growth(of.geometric_mean_ms(), usual_ms, LATENCY_FLOOR_MS) >= ANOMALY_SCORE_MIN;
+    let slow_steps = Vec::from_iter((0..now.steps.len()).filter(|index| is_slow(&now.steps[*index].1)));
+
+    // Each candidate is paired with the surprise that it needs. Trying every end of the window adds comparisons.
+    let mut candidates = Vec::new();
+    if slow_steps.len() > 1 || now.total.traces >= BURST_TRACES_MIN {
+        candidates.push((now.total, surprise_min(comparisons)));
+    }
+    let end = comparison.window.observation.time().end;
+    for steps in slow_steps.windows(RECENT_STEPS_MIN).map(|indices| &now.steps[indices[0]..]) {
+        if end.saturating_sub(steps[0].0) >= RECENT_NANOS_MIN {
+            candidates.push((total(steps), surprise_min(comparisons * now.steps.len())));
+        }
+    }
+    candidates
+        .into_iter()
+        .filter(|(sample, _)| sample.traces >= ANOMALOUS_TRACES_MIN && is_slow(sample))
+        .map(|(sample, needed)| (sample, surprise_of_durations(sample, usual.total, usual.steps) - needed))
+        .filter(|(_, margin)| *margin >= 0.0)
+        .max_by(|(_, a), (_, b)| a.total_cmp(b))
+        .map(|(sample, _)| sample)
+}
+
+fn describe(
+    kind: EvidenceKind,
+    subject: String,
+    operation: &Operation,
+    now: Sample,
+    usual: Sample,
+) -> Evidence {
+    let score = growth(now.mean_ms(), usual.mean_ms(), LATENCY_FLOOR_MS);
+    let change = Evidence::new(kind, subject, usual.mean_ms(), now.mean_ms(), score);
+    Evidence { operations: vec![operation.clone()], ..change }
+}
+
+fn midpoint(slow: Sample, usual: Sample) -> Level {
+    Level::Above(slow.mean_log().midpoint(usual.mean_log()))
+}
+
+/// Returns the sums of the logarithms of the durations, with the number of spans as the exposure.
+fn points(durations: Option<&Timeline>) -> Vec<Point> {
+    let point = |&(start_unix_nano, step): &(u64, Sample)| Point {
+        start_unix_nano,
+        exposure: step.count as f64,
+        value: step.logs,
+    };
+    durations.into_iter().flat_map(Timeline::steps).map(point).collect()
+}
+
+/// The operations whose slowness is already explained: those with an anomaly, and their ancestors.
+struct SlowOperations<'a> {
+    parents: BTreeMap<&'a Operation, Vec<&'a Operation>>,
+    explained: BTreeSet<&'a Operation>,
+}
+
+impl<'a> SlowOperations<'a> {
+    fn new(profile: &'a OperationProfile) -> Self {
+        let mut parents = BTreeMap::<_, Vec<_>>::new();
+        for (parent, child) in profile.children.keys() {
+            parents.entry(child).or_default().push(parent);
+        }
+        SlowOperations { parents, explained: BTreeSet::new() }
+    }
+
+    /// Adds an operation with an anomaly. Returns false if it was already explained.
+    fn insert(&mut self, operation: &'a Operation) -> bool {
+        let is_new = !self.explained.contains(operation);
+        let mut pending = vec![operation];
+        while let Some(operation) = pending.pop() {
+            self.explained.insert(operation);
+            pending.extend(self.parents.remove(operation).into_iter().flatten());
+        }
+        is_new
+    }
+}
