@@ -109,7 +109,7 @@ def replay(server, bodies, concurrency):
 
 
 def migrate(server, source, start_ms, options):
-    arguments = ["migrate", "prometheus", source.address, "--from", str(start_ms // 1000), "--output", "json"]
+    arguments = ["migrate", "prometheus", source.address, "--start", str(start_ms // 1000), "--output", "json"]
     report = json.loads(server.ctl(*arguments, "--state-dir", server.directory, f"--concurrency={options.concurrency}"))
     if report["oteld_rows"] != options.series * options.scrapes:
         raise BenchmarkError(f"the migration copied {report['oteld_rows']} samples")

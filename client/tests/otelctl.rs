@@ -27,6 +27,7 @@ fn node(name: &str, state: NodeState) -> NodeStatus {
         address: format!("{name}:7070"),
         roles: vec![Role::Storage, Role::Meta],
         zone: Some("a".into()),
+        version: Some("0.2.0".into()),
         state,
         replica: Some("0123456789abcdef0123456789abcdef".into()),
         shard_bytes: None,
@@ -367,8 +368,10 @@ async fn drain_is_followed_to_completion() {
         }
         (StatusCode::CONFLICT, Json(json!({ "error": "too few would be left" })))
     };
-    let router =
-        Router::new().route(NODES_PATH, get(nodes)).route(&format!("{NODES_PATH}/{{name}}"), post(change));
+    let router = Router::new()
+        .route(CLUSTER_STATUS_PATH, get(|| async { Json(status(Verdict::Healthy)) }))
+        .route(NODES_PATH, get(nodes))
+        .route(&format!("{NODES_PATH}/{{name}}"), post(change));
     let endpoint = listen(router).await;
     let output = otelctl(&endpoint, &["node", "drain", "storage-1"]).await;
     assert_eq!(output.status.code(), Some(0));

@@ -24,6 +24,7 @@ use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
 
 use crate::admin::access::check_tenant;
+use crate::admin::forecast::daily_growth_bytes;
 use crate::admin::gather::Gatherer;
 use crate::admin::time::format_time;
 use crate::admin::topology::AdminError;
@@ -70,6 +71,12 @@ async fn cluster_usage(State(limits): State<SizeLimits>) -> Result<Json<ClusterU
         TenantSize {
             bytes: of.size.bytes.round() as u64,
             last_day_bytes: of.size.last_day_bytes.round() as u64,
+            daily_growth_bytes: daily_growth_bytes(
+                &report.state,
+                &report.own,
+                &tenant,
+                of.size.last_day_bytes,
+            ),
             rollup_bytes: of.rollup_bytes.round() as u64,
             bytes_max: report.state.limits(&tenant).bytes_max,
             command: command(&tenant, &["retention", "size", &half.to_string().replace(' ', "")]),

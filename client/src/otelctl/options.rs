@@ -6,7 +6,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use oteld_api::data::Time;
+use oteld_api::search::is_search;
 use oteld_client::{Client, ClientError};
+use oteld_query::Limits;
+use oteld_query::search::{self, SearchSignal};
 use oteld_types::Signal;
 
 use crate::connection::Connection;
@@ -64,7 +67,7 @@ pub(crate) struct Selection {
     #[arg(long, value_parser = ["metrics", "logs", "traces"])]
     pub(crate) signal: Option<String>,
     /// Select data from this time: an age like 7d, a day like 2026-01-31, or a time like 2026-01-31T12:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = parse_time)]
     pub(crate) start: Option<u64>,
     /// Select data before this time, in the same formats as --start.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -92,6 +95,21 @@ pub(crate) fn trace_id_argument(text: &str) -> anyhow::Result<String> {
 pub(crate) fn parse_signal(text: &str) -> anyhow::Result<Signal> {
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == text);
     signal.context("expected metrics, logs or traces")
+}
+
+/// Returns the query for a selection of rows that is written as a search; `None` if `text` is a query already.
+///
+/// The query tests each row by itself, as exports and deletions require, so it finds no span by its exception records.
+pub(crate) fn translate_search(signal: Signal, text: &str) -> Result<Option<String>, ClientError> {
+    let signal = match signal {
+        Signal::Logs if is_search(text) => SearchSignal::Logs,
+        Signal::Traces if is_search(text) => SearchSignal::Spans,
+        _ => return Ok(None),
+    };
+    match search::translate(signal, text, "", false, &Limits::default()) {
+        Ok(translation) => Ok(Some(translation.query)),
+        Err(error) => Err(ClientError::Invalid(error.message)),
+    }
 }
 
 /// Returns the directory that a path or a `file://` URL names, or `None` for another URL, even if it lacks a slash.

@@ -1,4 +1,4 @@
-//! Estimates when the disk of a storage node will be full, from the sizes of its segments.
+//! Estimates the daily growth of tenants, and when the disk of a storage node will be full, from the sizes of segments.
 //!
 //! Each signal of each tenant keeps growing as it did in the last day, until retention, tiering or a size limit removes
 //! data at the same rate. Retention rules and tail sampling are ignored, so with them a disk lasts longer.
@@ -9,7 +9,7 @@ use oteld_cluster::state::ClusterState;
 use oteld_store::SegmentUsage;
 use oteld_types::internal_tenant::{is_internal, owner_of, retention_parent};
 use oteld_types::tombstone::DAY_NANOS;
-use oteld_types::{NodeId, Signal};
+use oteld_types::{NodeId, Signal, Window};
 
 use crate::peers::own_status::OwnStatus;
 
@@ -17,11 +17,41 @@ use crate::peers::own_status::OwnStatus;
 const DAYS_MAX: f64 = 365.0;
 const WINDOW_DAYS: f64 = 1.0 / 12.0;
 const DAY_SECONDS: f64 = 86_400.0;
+/// A shorter period says little about a day, and a large part of its rows is not flushed yet.
+const OBSERVED_DAYS_MIN: f64 = 1.0 / 48.0;
 
 /// Local data that grows at a constant rate, until it has grown by `room_bytes`.
 struct Growth {
     bytes_per_day: f64,
     room_bytes: f64,
+}
+
+/// Returns the bytes that a tenant adds per day; `None` if it is too new. `last_day_bytes` is the size of its windows that
+/// overlap the last day.
+pub(crate) fn daily_growth_bytes(
+    state: &ClusterState,
+    nodes: &BTreeMap<NodeId, OwnStatus>,
+    tenant: &str,
+    last_day_bytes: f64,
+) -> Option<u64> {
+    let of_node = |own: &OwnStatus| {
+        let may_hold_tenant =
+            |stored: &&SegmentUsage| stored.tenant.is_none() || owner_of(tenant_of(stored)) == tenant;
+        let oldest = own.stored.iter().filter(may_hold_tenant).map(|stored| stored.oldest_unix_nano).min()?;
+        Some(observed_days(state, oldest, own.time_unix_nano))
+    };
+    let days = nodes.values().filter_map(of_node).fold(0.0, f64::max);
+    (days >= OBSERVED_DAYS_MIN).then(|| (last_day_bytes / days).round() as u64)
+}
+
+/// Returns the period in which the windows that overlap the last day were filled, if the oldest window of all starts at
+/// `oldest_unix_nano`.
+fn observed_days(state: &ClusterState, oldest_unix_nano: u64, now_unix_nano: u64) -> f64 {
+    // A cluster's first window is empty before its creation. Older windows are from an import or a restore.
+    let is_first_window = Window::of(state.created_unix_nano) == Window::of(oldest_unix_nano);
+    let start_unix_nano = if is_first_window { state.created_unix_nano } else { oldest_unix_nano };
+    let days = now_unix_nano.saturating_sub(start_unix_nano) as f64 / DAY_NANOS as f64;
+    days.min(1.0 + WINDOW_DAYS / 2.0)
 }
 
 /// Returns the days until each node stops accepting writes for lack of space, if that is within a year.
@@ -86,9 +116,8 @@ fn growths(
 
     // The newest age bucket has the windows that overlap the last day, or fewer in a new cluster.
     let oldest = parts.iter().map(|part| part.oldest_unix_nano).min().unwrap_or_default();
-    let age_days = own.time_unix_nano.saturating_sub(oldest) as f64 / DAY_NANOS as f64;
-    let bytes_per_day =
-        sum(|part| part.bytes_by_age[0]) / age_days.clamp(WINDOW_DAYS, 1.0 + WINDOW_DAYS / 2.0);
+    let days = observed_days(state, oldest, own.time_unix_nano).max(OBSERVED_DAYS_MIN);
+    let bytes_per_day = sum(|part| part.bytes_by_age[0]) / days;
 
     let retention_days = retention_days(state, tenant_of(&parts[0]), parts[0].signal);
     let tier_days =
@@ -124,6 +153,42 @@ mod tests {
     use oteld_columnar::model::Tenant;
 
     use super::*;
+
+    #[test]
+    fn first_day_is_extrapolated_from_the_creation_of_the_cluster() {
+        const MINUTE_NANOS: u64 = 60_000_000_000;
+        const WINDOW_START: u64 = 100 * DAY_NANOS;
+        let state =
+            ClusterState { created_unix_nano: WINDOW_START + 90 * MINUTE_NANOS, ..ClusterState::default() };
+        // The logs grow by a byte a minute, and the disk has room for ten days.
+        let nodes_after = |minutes: u64| {
+            let stored = SegmentUsage {
+                signal: Signal::Logs,
+                tenant: Some(Tenant::new("shop")),
+                rows: 1,
+                bytes_by_age: [minutes, 0, 0, 0],
+                tiered_bytes: 0,
+                index_bytes: 0,
+                is_shared: false,
+                oldest_unix_nano: WINDOW_START,
+            };
+            let own = OwnStatus {
+                stored: vec![stored],
+                disk_free_bytes: Some(14_400),
+                time_unix_nano: state.created_unix_nano + minutes * MINUTE_NANOS,
+                ..OwnStatus::default()
+            };
+            BTreeMap::from([(NodeId(1), own)])
+        };
+        for minutes in [31, 50, 600, 1500] {
+            let nodes = nodes_after(minutes);
+            assert_eq!(daily_growth_bytes(&state, &nodes, "shop", minutes as f64), Some(1440));
+            assert_eq!(days_until_full(&state, &nodes)[&NodeId(1)], 10.0);
+        }
+        assert_eq!(daily_growth_bytes(&state, &nodes_after(10), "shop", 10.0), None);
+        assert_eq!(daily_growth_bytes(&state, &nodes_after(5000), "shop", 1500.0), Some(1440));
+        assert_eq!(daily_growth_bytes(&state, &nodes_after(50), "ads", 50.0), None);
+    }
 
     #[test]
     fn growth_ends_at_retention_tiering_or_a_size_limit() {

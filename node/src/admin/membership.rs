@@ -99,9 +99,12 @@ pub(super) fn notes(gathered: &ClusterReport) -> Vec<String> {
             _ if node.roles.is_stateless() && !gathered.own.contains_key(&id) => {
                 notes.push(format!("front {name} at {address} is unreachable; it is removed after a minute without heartbeats"));
             }
-            NodeState::Draining if is_empty() => notes.push(format!(
-                "{name} is drained: run `otelctl node remove {name}`, or `otelctl node activate {name}` to use it again"
-            )),
+            NodeState::Draining if is_empty() => notes.push(match gathered.meta.removal_warning(name) {
+                Some(warning) => format!("{name} is drained, but {warning}"),
+                None => format!(
+                    "{name} is drained: run `otelctl node remove {name}`, or `otelctl node activate {name}` to use it again"
+                ),
+            }),
             NodeState::Down if is_empty() => notes.push(format!(
                 "{name} was declared dead and its replicas were replaced: restart it, or run `otelctl node remove {name}`"
             )),
@@ -175,6 +178,22 @@ mod tests {
             gathered.meta.members = (1..=members).map(member).collect();
             let status = cluster_status(&gathered);
             assert_eq!((status.verdict, status.notes.len()), (verdict, notes), "{status:?}");
+        }
+    }
+
+    #[test]
+    fn drained_meta_member_is_kept_if_the_group_needs_it() {
+        for (members, expected) in [
+            (3, "the meta group has 2 members and tolerates no failure"),
+            (4, "run `otelctl node remove n4`"),
+            (5, "the meta group has 4 members and tolerates the failure of only 1"),
+        ] {
+            let mut gathered = cluster(4, 3, 3);
+            gathered.meta.members = [4, 1, 2, 3, 5].into_iter().take(members).map(member).collect();
+            gathered.state.nodes.get_mut(&NodeId(4)).unwrap().state = NodeState::Draining;
+            let notes = notes(&gathered).concat();
+            assert!(notes.contains(expected), "{notes}");
+            assert_eq!(gathered.meta.removal_warning("n9"), None);
         }
     }
 

@@ -6,7 +6,7 @@ pub(crate) mod access;
 mod objects;
 mod membership;
 pub mod outliers;
-mod forecast;
+pub(crate) mod forecast;
 mod orphans;
 pub(crate) mod time;
 pub mod recovery;

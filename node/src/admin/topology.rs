@@ -260,6 +260,8 @@ fn node_change(
     let answers = gathered.own.contains_key(&id);
     let refuse =
         |reason: String| Err(AdminError::Conflict(format!("cannot take {name} out of service: {reason}")));
+    let warning = gathered.meta.removal_warning(name);
+    let warning = warning.map(|warning| format!("\nwarning: {warning}")).unwrap_or_default();
     let (to, message) = match change {
         NodeChange::Activate => (NodeState::Active, format!("{name} is active and can hold shards")),
         NodeChange::Drain if node.state == NodeState::Down => {
@@ -271,7 +273,7 @@ fn node_change(
             {
                 return refuse(reason);
             }
-            (NodeState::Draining, format!("draining {name}: moving {shards} shards to other nodes"))
+            (NodeState::Draining, format!("draining {name}: moving {shards} shards to other nodes{warning}"))
         }
         NodeChange::Lost if answers => {
             return refuse("it is still running; drain it or shut it down first".to_owned());
@@ -311,7 +313,7 @@ fn node_change(
                 return refuse(reason);
             }
             let message = format!(
-                "{name} is unreachable; re-replicating its {shards} shards from their other replicas"
+                "{name} is unreachable; re-replicating its {shards} shards from their other replicas{warning}"
             );
             (NodeState::Down, message)
         }

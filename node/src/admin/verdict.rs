@@ -239,6 +239,7 @@ fn node_status(
         address: node.address.clone(),
         roles,
         zone: node.zone.clone(),
+        version: own.map(|own| own.version.as_deref().unwrap_or("0.1.0").to_owned()),
         state: match node.state {
             state::NodeState::Down => NodeState::Down,
             state::NodeState::Removed => NodeState::Removed,

@@ -46,13 +46,13 @@ pub(super) enum Refusal {
     InvalidRule,
     #[error(
         "rollups are stored by day, so a deletion of metrics cannot start or end within {0}; give whole days in UTC, such as \
-         --from 2026-01-31 --to 2026-02-01"
+         --start 2026-01-31 --end 2026-02-01"
     )]
     SplitDay(Day),
     #[error(
         "the matching rows have more than {FUTURE_TIMES_MAX} different times in the future, up to {}, because the clock of \
          their sender is ahead. A deletion that covered that range would also discard the rows that others send until then. \
-         Give an earlier end with --to (`end` in the APIs), and repeat the deletion with later ones",
+         Give an earlier end with --end (`end` in the APIs), and repeat the deletion with later ones",
         format_time(*.last_unix_nano)
     )]
     FutureRows { last_unix_nano: u64 },

@@ -50,11 +50,14 @@ async fn report(
     let is_selected = |name: &String| service.as_ref().is_none_or(|only| only == name);
     findings.retain(|finding| is_selected(&finding.service));
     findings.sort_by(|a, b| (&a.service, a.problem).cmp(&(&b.service, b.problem)));
-    let services = examination.sdks.keys().chain(findings.iter().map(|finding| &finding.service));
+    let examined = BTreeSet::from_iter(examination.sdks.keys().filter(|name| is_selected(name)));
+    // Rules write series without a service name. These count as a service only if they have a problem, or are all there is.
+    let named = examined.iter().copied().filter(|name| !name.is_empty() || examined.len() == 1);
+    let services = BTreeSet::from_iter(named.chain(findings.iter().map(|finding| &finding.service))).len();
     let body = DoctorReport {
         start: timestamp(shown.start),
         end: timestamp(shown.end),
-        services: BTreeSet::from_iter(services.filter(|name| is_selected(name))).len(),
+        services,
         findings,
         warnings,
     };

@@ -11,14 +11,17 @@ use http::request::Parts;
 use http::{HeaderMap, Request, StatusCode};
 use oteld_api::data::{PARTIAL_RESPONSE_PARAMETER, Time};
 use oteld_api::profile::EXPLAIN_HEADER;
+use oteld_api::search::is_search;
+use oteld_cluster::state::Feature;
 use oteld_query::Limits;
+use oteld_query::search::{self, SearchSignal};
 use reqwest::Url;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tower::ServiceExt;
 
-use super::report::{Report, time};
+use super::report::{Report, shorten, time};
 use crate::read::api::{Context, timestamp};
 use crate::read::explain::error_message;
 use crate::read::leaf_client::ReadState;
@@ -26,6 +29,8 @@ use crate::tenancy::RequestContext;
 
 /// A larger response is not summarized.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// A result shows this much of the query for a search.
+const SHOWN_QUERY_BYTES_MAX: usize = 1000;
 pub(super) const SECOND_NANOS: u64 = 1_000_000_000;
 
 /// The APIs that return partial results only on request. oteld's own API always does, and rejects unknown parameters.
@@ -96,6 +101,25 @@ impl Call {
     /// Runs work that can take milliseconds on the blocking pool.
     pub(super) async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.backend.state.env.tasks.blocking(work).await
+    }
+
+    /// Returns the query for a search, and states it in the result. A query is returned unchanged.
+    pub(super) async fn translate_search(
+        &mut self,
+        signal: SearchSignal,
+        text: String,
+    ) -> Result<String, ApiFailure> {
+        if !is_search(&text) {
+            return Ok(text);
+        }
+        let limits = self.limits().clone();
+        let extends_traceql = self.backend.state.leaf_client.supports(Feature::ExceptionRecords);
+        let translate = move || search::translate(signal, &text, "", extends_traceql, &limits);
+        let translation = self.blocking(translate).await;
+        let query =
+            translation.map_err(|error| ApiFailure { is_invalid: true, message: error.message })?.query;
+        self.report.line(format!("query: {}", shorten(&query, SHOWN_QUERY_BYTES_MAX)));
+        Ok(query)
     }
 
     /// Sets the time range from the arguments, and states it in the result. By default, it has `length_nanos` and ends now.

@@ -200,6 +200,7 @@ impl Inner {
         let object_store = &self.config.object_store;
         OwnStatus {
             name: self.config.node.name.clone(),
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             replica: self.store.as_ref().map(|store| store.replica()),
             disk_bytes: store.as_ref().map(|status| status.segment_bytes + status.wal_bytes),
             disk_free_bytes: self.env.disk.free_bytes(&self.config.node.data_dir).ok(),

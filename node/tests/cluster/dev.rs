@@ -188,13 +188,28 @@ async fn dev_cluster_restarts_without_a_removed_node() {
     let process = until_ready(Process::start(&arguments, &dir.path().join("first.log"))).await;
     let time = now();
     front.store(&logs("shop", [(time, "hello".to_owned())]), Way::Grpc).await;
-    front.expect_ctl("node drain node-1", 0, &[]);
+    front.expect_ctl("node list", 0, &["VERSION", env!("CARGO_PKG_VERSION")]);
+    front.expect_ctl("node drain node-1", 0, &["can be shut down"]);
     front.expect_ctl("node remove node-1", 0, &[]);
     terminate(process).await;
 
     let process = ports.start(&data, &dir.path().join("second.log")).await;
     assert_eq!(front.lines("shop", time..time + 1).await.unwrap().len(), 1);
     assert!(terminate(process).await.contains("oteld is ready: 3 storage nodes"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shrinking_the_meta_group_to_two_needs_a_confirmation() {
+    let dir = TempDir::new().unwrap();
+    let ports = Ports::free();
+    let front = ports.front();
+    let _process = ports.start(&dir.path().join("data"), &dir.path().join("log")).await;
+    front.expect_ctl("shards replicas 2 --yes", 0, &[]);
+    let warning = "without node-3, the meta group has 2 members";
+    front.expect_ctl("node drain node-3", 0, &[&format!("warning: {warning}"), "keep it running"]);
+    front.expect_ctl("node remove node-3", 1, &[warning, "--yes"]);
+    front.expect_ctl("node list", 0, &["node-3"]);
+    front.expect_ctl("node remove node-3 --yes", 0, &["node-3 is removed"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -105,7 +105,7 @@ async fn interrupted_export_resumes_on_other_replicas_and_is_never_partial() {
     }
     let out = dir.path().join("out");
     let export = format!(
-        r#"export logs {} {{service_name="shop"}}!~"0$" --from 1h --page-size 8KiB --part-size 1"#,
+        r#"export logs {} {{service_name="shop"}}!~"0$" --start 1h --page-size 8KiB --part-size 1"#,
         out.display()
     );
 

@@ -74,7 +74,12 @@ fn cases() -> Vec<(&'static str, Value, &'static [&'static str])> {
         (
             "diagnose",
             json!({}),
-            &["1. postgresql (a database", "! 40 failed spans instead of 0", "2. payment"],
+            &[
+                "1. postgresql (a database",
+                "! 40 failed spans instead of 0 since ",
+                "    40 failed spans: ",
+                "2. payment",
+            ],
         ),
         ("errors", json!({ "text": "CLIENTS", "service": null }), &["80 spans of payment: too many clients"]),
         ("fields", json!({ "signal": "metrics", "contains": "POOL" }), &["pool_size (gauge)"]),
@@ -92,6 +97,16 @@ fn cases() -> Vec<(&'static str, Value, &'static [&'static str])> {
             &["warning: `| by(...)`"],
         ),
         ("search_logs", json!({ "trace_id": "50" }), &["payment", "charge 80 ended\\nframe"]),
+        (
+            "search_logs",
+            json!({ "query": "ENDED service:payment \"charge 80\"" }),
+            &["query: {service_name=\"payment\"} | contains(\"ENDED\")", "charge 80 ended"],
+        ),
+        (
+            "search_traces",
+            json!({ "query": "service:payment kind:client" }),
+            &["kind = client", "INSERT charges"],
+        ),
         ("search_logs", json!({ "patterns": true }), &["80 unknown charge <_> ended"]),
         (
             "search_traces",

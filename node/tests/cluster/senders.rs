@@ -75,6 +75,8 @@ async fn send_faulty_telemetry(front: &Front) {
     {
         send(front, "metrics", &of(service, "go"), counter(start_seconds, value)).await;
     }
+    // Like the series of a rule, these belong to no service.
+    send(front, "metrics", &[], counter(10, 1)).await;
     let client = |trace| span((trace, 1, 0), "GET /v2/users/{id}", time, json!({ "kind": 3 }));
     let server = |trace, start| json!([span((trace, 2, 1), "GET", start, json!({ "kind": 2 }))]);
     send(front, "traces", &of("healthy", "go"), json!([client(1), client(2)])).await;

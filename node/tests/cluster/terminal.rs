@@ -1,4 +1,4 @@
-//! Tests `otelctl logs` and `otelctl trace`.
+//! Tests `otelctl logs`, `otelctl trace`, and searches in other commands.
 
 use serde_json::json;
 use tempfile::TempDir;
@@ -45,6 +45,40 @@ async fn logs_are_paged_beyond_the_limit_and_followed() {
         send(&front, "logs", SHOP, json!([record(now(), &format!("Order {number} placed"), &[])])).await;
         expected.push(number);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_exports_rows_but_only_its_query_deletes_them() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
+    let time = now() - 600 * SECOND;
+    send(&front, "logs", SHOP, json!([record(time, "KeyError: cart", &[]), record(time, "paid", &[])])).await;
+    let spans = json!([span((7, 1, 0), "load", time, json!({})), span((7, 2, 1), "reply", time, json!({}))]);
+    send(&front, "traces", SHOP, spans).await;
+
+    for [start, end] in [["--start", "--end"], ["--since", "--end"], ["--from", "--to"]] {
+        for (range, rows) in [(format!("{start} 1h {end} 1m"), 1), (format!("{start} 1m"), 0)] {
+            let count = format!("{rows} log records");
+            front.expect_ctl(&format!("export logs - keyerror {range}"), 0, &[&count]);
+            front.expect_ctl(&format!("delete logs keyerror {range}"), 1, &[&count]);
+        }
+    }
+    front.expect_ctl("export traces - name:load", 0, &["exported 1 spans"]);
+
+    let query = r#"'{service_name=~".+"} | contains("keyerror")'"#;
+    front.expect_ctl("delete logs keyerror --yes", 1, &[query, "1 log records", "replace the search"]);
+    front.expect_ctl("delete traces name:load --yes --no-preview", 1, &["Nothing was deleted"]);
+    front.expect_ctl("retention rule add logs keyerror 2h --yes", 1, &[query, "was not added"]);
+    front.expect_ctl("delete logs -- -keyerror", 1, &["selects all logs"]);
+    assert_eq!(front.ask("/api/v1/admin/deletions", &[]).await.unwrap(), json!([]));
+
+    // The harness separates arguments by spaces.
+    front.expect_ctl(&format!("delete logs {} --yes", query.replace([' ', '\''], "")), 0, &["deletion"]);
+    let rest = front.expect_ctl("export logs -", 0, &["exported 1 log records"]);
+    assert!(rest.contains("paid"), "{rest}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -132,6 +132,23 @@ impl MetaStatus {
     pub fn voters(&self) -> impl Iterator<Item = &MetaMember> {
         self.members.iter().filter(|member| member.role != MetaRole::Learner)
     }
+
+    /// Returns the consequence and the remedy if the group would tolerate fewer failures without `node`.
+    pub fn removal_warning(&self, node: &str) -> Option<String> {
+        let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
+        let remaining = self.voters().filter(|member| member.node != node).count();
+        let failures = tolerated(remaining);
+        (failures < tolerated(self.voters().count())).then(|| {
+            let tolerance = match failures {
+                0 => "no failure".to_owned(),
+                _ => format!("the failure of only {failures}"),
+            };
+            format!(
+                "without {node}, the meta group has {remaining} members and tolerates {tolerance}; first add another \
+                 node to `meta.members` (docs/runbooks/replace-meta-member.md)"
+            )
+        })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -164,6 +181,8 @@ pub struct NodeStatus {
     pub address: String,
     pub roles: Vec<Role>,
     pub zone: Option<String>,
+    /// The version of oteld that the node runs; absent if it does not respond.
+    pub version: Option<String>,
     pub state: NodeState,
     /// Id of the node's store as 32 hexadecimal digits; absent without the storage role.
     pub replica: Option<String>,

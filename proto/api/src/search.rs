@@ -7,6 +7,12 @@ pub use oteld_types::SearchSignal;
 
 pub const TRANSLATE_PATH: &str = "/api/v1/search/translate";
 
+/// Returns whether an argument that takes a search or a query is a search. Every LogQL or TraceQL query of rows has a brace.
+/// Blank text is not a search, because an unset variable must not select everything.
+pub fn is_search(text: &str) -> bool {
+    !text.contains('{') && !text.trim().is_empty()
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SearchParameters {

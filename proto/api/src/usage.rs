@@ -53,11 +53,12 @@ pub struct UsageRow {
     /// The service of a pattern.
     pub service: Option<String>,
     pub bytes: u64,
-    /// The daily growth: the part of `bytes` in the two-hour windows that overlap the last 24 hours.
+    /// The part of `bytes` in the two-hour windows that overlap the last 24 hours.
     pub last_day_bytes: u64,
     /// The PromQL, LogQL or TraceQL query that selects the rows, if there is one.
     pub selector: Option<String>,
-    /// A shell command that previews a shorter retention of the rows.
+    /// A shell command that previews a shorter retention of the rows. An unread metric has none until it is a day old, and
+    /// reads have been recorded for a week.
     pub command: Option<String>,
 }
 
@@ -78,6 +79,9 @@ pub struct TenantSize {
     pub bytes: u64,
     /// Same as in [`UsageRow`].
     pub last_day_bytes: u64,
+    /// The bytes that are added per day, before retention. In the tenant's first day, `last_day_bytes` is extrapolated; in
+    /// the first half hour, there is no estimate.
+    pub daily_growth_bytes: Option<u64>,
     /// The part of `bytes` that rollups have. A size limit does not apply to it.
     pub rollup_bytes: u64,
     /// The tenant's size limit.
@@ -110,14 +114,16 @@ pub struct SizeLimitEffect {
     pub due_unix_nano: Option<u64>,
 }
 
+/// Quotes text as one word of a POSIX shell, if it has special characters.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 /// Formats a dry run of `otelctl` on a tenant for a POSIX shell.
 pub fn command(tenant: &str, arguments: &[&str]) -> String {
-    let quote = |word: &str| {
-        let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-    };
-    let tenant = (tenant != "default").then(|| format!("--tenant={}", quote(tenant)));
-    let words = Vec::from_iter(tenant.into_iter().chain(arguments.iter().map(|word| quote(word))));
+    let tenant = (tenant != "default").then(|| format!("--tenant={}", shell_word(tenant)));
+    let words = Vec::from_iter(tenant.into_iter().chain(arguments.iter().map(|word| shell_word(word))));
     format!("otelctl {} --dry-run", words.join(" "))
 }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use oteld_api::admin::deletion::{DeleteRows, DeletionPreview, DeletionStatus, LiftDeletions};
+use oteld_api::usage::shell_word;
 use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
 use serde_json::json;
 
-use crate::options::{GlobalOptions, parse_signal};
+use crate::options::{GlobalOptions, parse_signal, translate_search};
 use crate::output::exit::{EXIT_PARTIAL, EXIT_REFUSED};
 use crate::output::table::table;
 use crate::output::text::{format_retention, printable, row_unit};
@@ -46,14 +47,15 @@ pub(crate) enum DeleteCommand {
 #[derive(Args)]
 pub(crate) struct Request {
     /// The rows to delete. The cluster keeps this text, so select a secret by its prefix or its surroundings.
+    /// Text without `{` is a search of logs or spans, which only shows its rows and the query that deletes them.
     query: String,
     /// Delete from this event time on: an age like 3d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix
     /// seconds (default: the oldest row).
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    from: Option<u64>,
-    /// Delete before this event time, in the same formats as --from (default: now).
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    to: Option<u64>,
+    #[arg(long, visible_alias = "since", alias = "from", value_name = "TIME", value_parser = parse_time)]
+    start: Option<u64>,
+    /// Delete before this event time, in the same formats as --start (default: now).
+    #[arg(long, alias = "to", value_name = "TIME", value_parser = parse_time)]
+    end: Option<u64>,
     /// Permanently delete the rows. Without this, only show them.
     #[arg(long)]
     yes: bool,
@@ -80,7 +82,7 @@ pub(crate) enum RuleCommand {
     Add {
         #[arg(value_parser = parse_signal, value_name = "metrics|logs|traces")]
         signal: Signal,
-        /// A PromQL selector, a LogQL log query or a TraceQL span filter.
+        /// A PromQL selector, a LogQL log query or a TraceQL span filter. A search only shows its rows and its query.
         query: String,
         /// The period to retain the rows for, such as 36h or 3d.
         keep: String,
@@ -114,13 +116,16 @@ pub(crate) async fn run(
         DeleteCommand::Lift { ids, .. } => return lift(client, global, ids).await,
     };
     let rows = DeleteRows {
-        start_unix_nano: request.from.unwrap_or(0),
-        end_unix_nano: request.to,
+        start_unix_nano: request.start.unwrap_or(0),
+        end_unix_nano: request.end,
         ..selection(global, signal, &request.query, &request.safeguards)
     };
-    let Some(id) = delete(client, global, rows, &request.safeguards, request.yes).await? else {
-        eprintln!("Nothing was deleted. Pass --yes to delete these rows permanently.");
-        return Ok(ExitCode::from(EXIT_REFUSED));
+    let id = match delete(client, global, rows, &request.safeguards, request.yes).await? {
+        Outcome::Deleted { id } => id,
+        Outcome::Previewed { next_step } => {
+            eprintln!("Nothing was deleted. {next_step}");
+            return Ok(ExitCode::from(EXIT_REFUSED));
+        }
     };
     if request.wait {
         until_erased(client, |status| status.id == id).await?;
@@ -196,9 +201,11 @@ pub(crate) async fn rules(
             let rows =
                 DeleteRows { keep: Some(keep.clone()), ..selection(global, *signal, query, safeguards) };
             match delete(client, global, rows, safeguards, *yes).await? {
-                Some(id) if global.output == Output::Table => println!("added retention rule {id}"),
-                None if !dry_run => {
-                    eprintln!("The rule was not added. Pass --yes to delete these rows permanently.");
+                Outcome::Deleted { id } if global.output == Output::Table => {
+                    println!("added retention rule {id}");
+                }
+                Outcome::Previewed { next_step } if !dry_run => {
+                    eprintln!("The rule was not added. {next_step}");
                     return Ok(ExitCode::from(EXIT_REFUSED));
                 }
                 _ => {}
@@ -228,14 +235,32 @@ fn selection(global: &GlobalOptions, signal: Signal, query: &str, safeguards: &S
     }
 }
 
-/// Shows the selected rows, and deletes them if `is_confirmed`. Returns the id of the deletion.
+enum Outcome {
+    Deleted {
+        id: u64,
+    },
+    /// Nothing has changed. `next_step` tells the operator how to delete the rows.
+    Previewed {
+        next_step: &'static str,
+    },
+}
+
+/// Shows the selected rows, and deletes them if `is_confirmed`.
+///
+/// A search never deletes. It reads any text somehow: `user.id:` with an unset variable is a word that the lines of all
+/// users have. The operator confirms its query instead, which has one meaning.
 async fn delete(
     client: &Client,
     global: &GlobalOptions,
     mut rows: DeleteRows,
     safeguards: &Safeguards,
     is_confirmed: bool,
-) -> Result<Option<u64>, ClientError> {
+) -> Result<Outcome, ClientError> {
+    let translated = translate_search(rows.signal, &rows.query)?;
+    if let Some(query) = &translated {
+        eprintln!("The search translates to: {}", shell_word(query));
+        rows.query.clone_from(query);
+    }
     let mut preview = None;
     if !safeguards.no_preview {
         let shown = preview.insert(client.preview_deletion(&rows).await?);
@@ -249,11 +274,17 @@ async fn delete(
         // Rows that are newer than the preview must not be deleted unseen.
         rows.end_unix_nano = rows.keep.is_none().then_some(shown.end_unix_nano);
     }
-    let id = if is_confirmed { Some(client.delete_rows(&rows).await?.id) } else { None };
+    let may_delete = is_confirmed && translated.is_none();
+    let id = if may_delete { Some(client.delete_rows(&rows).await?.id) } else { None };
     if global.output == Output::Json {
-        print(Output::Json, &json!({"preview": preview, "id": id}), String::new);
+        print(Output::Json, &json!({"query": rows.query, "preview": preview, "id": id}), String::new);
     }
-    Ok(id)
+    let next_step = if translated.is_some() {
+        "To delete these rows permanently, replace the search with the query above, and pass --yes."
+    } else {
+        "Pass --yes to delete these rows permanently."
+    };
+    Ok(id.map_or(Outcome::Previewed { next_step }, |id| Outcome::Deleted { id }))
 }
 
 fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {

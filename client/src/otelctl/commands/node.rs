@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use oteld_api::admin::{NodeChange, NodeState, NodeStatus};
+use oteld_api::admin::{ClusterStatus, NodeChange, NodeState, NodeStatus};
 use oteld_client::{Client, ClientError};
 
 use crate::output::exit::EXIT_REFUSED;
@@ -14,7 +14,7 @@ use crate::topology::{RemainingWork, follow};
 
 #[derive(Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List nodes with their address, roles, zone, state, shards, disk usage, ingest rate and last heartbeat.
+    /// List nodes with their address, roles, zone, version, state, shards, disk usage, ingest rate and last heartbeat.
     #[command(after_help = "Example:\n  otelctl node list -o json")]
     List,
     /// Move all shards off a node so that it can be shut down.
@@ -44,6 +44,9 @@ Example:
         /// `shards accept-loss`.
         #[arg(long)]
         lost: bool,
+        /// Remove a drained member of the meta group even if the group then tolerates fewer failures.
+        #[arg(long)]
+        yes: bool,
         /// Do not wait for re-replication. Run the command again afterwards to finish the removal.
         #[arg(long)]
         no_wait: bool,
@@ -64,7 +67,13 @@ pub(crate) async fn run(
         NodeCommand::Drain { name, no_wait } => (name, NodeChange::Drain, *no_wait),
         NodeCommand::Activate { name } => (name, NodeChange::Activate, true),
         NodeCommand::Remove { name, lost: true, .. } => (name, NodeChange::Lost, true),
-        NodeCommand::Remove { name, no_wait, .. } => (name, NodeChange::Remove, *no_wait),
+        NodeCommand::Remove { name, yes, no_wait, .. } => {
+            if !yes && let Some(warning) = avoidable_loss(&client.cluster_status().await?, name) {
+                eprintln!("{name} was not removed: {warning}. To remove it anyway, pass --yes.");
+                return Ok(ExitCode::from(EXIT_REFUSED));
+            }
+            (name, NodeChange::Remove, *no_wait)
+        }
     };
     println!("{}", client.change_node(name, change).await?.message);
     if no_wait {
@@ -84,15 +93,25 @@ pub(crate) async fn run(
         return Ok(ExitCode::from(EXIT_REFUSED));
     }
     match change {
-        NodeChange::Drain => {
-            println!("{name} is drained and can be shut down; run `otelctl node remove {name}` to remove it");
-        }
+        NodeChange::Drain => match client.cluster_status().await?.meta.removal_warning(name) {
+            Some(warning) => println!("{name} is drained, but keep it running: {warning}"),
+            None => println!(
+                "{name} is drained and can be shut down; run `otelctl node remove {name}` to remove it"
+            ),
+        },
         _ if client.nodes().await?.iter().any(|node| node.name == *name) => {
             println!("{}", client.change_node(name, change).await?.message);
         }
         _ => {}
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a warning if the removal of a drained node, running or stopped, weakens the meta group. A lost member has weakened
+/// it already, and a running node with shards cannot be removed.
+fn avoidable_loss(status: &ClusterStatus, name: &str) -> Option<String> {
+    let node = status.nodes.iter().find(|node| node.name == name)?;
+    status.meta.removal_warning(name).filter(|_| node.shards == 0 && node.state != NodeState::Down)
 }
 
 pub(super) fn render(nodes: &[NodeStatus]) -> String {
@@ -102,6 +121,7 @@ pub(super) fn render(nodes: &[NodeStatus]) -> String {
             "ADDRESS",
             "ROLES",
             "ZONE",
+            "VERSION",
             "STATE",
             "SHARDS",
             "DISK",
@@ -110,7 +130,7 @@ pub(super) fn render(nodes: &[NodeStatus]) -> String {
             "ITEMS/S",
             "HEARTBEAT",
         ],
-        &[5, 6, 7, 8, 9, 10],
+        &[6, 7, 8, 9, 10, 11],
     );
     for node in nodes {
         let roles: Vec<String> = node.roles.iter().map(ToString::to_string).collect();
@@ -119,6 +139,7 @@ pub(super) fn render(nodes: &[NodeStatus]) -> String {
             node.address.clone(),
             roles.join(","),
             or_unknown(node.zone.as_ref()),
+            or_unknown(node.version.as_ref()),
             node.state.to_string(),
             node.shards.to_string(),
             or_unknown(node.disk_bytes.map(format_bytes)),

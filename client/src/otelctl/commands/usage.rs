@@ -21,8 +21,10 @@ const NAME_CHARS_MAX: usize = 60;
 
 #[derive(Args)]
 #[command(after_help = "\
-Sizes include all replicas and the object store. LAST DAY is the daily growth. Each row has a command that previews a
-shorter retention. The services, metrics and patterns are those of --tenant, and are estimated from a sample.
+Sizes include all replicas and the object store. LAST DAY is the size of the last 24 hours, and DAILY GROWTH extrapolates
+it in a tenant's first day. TO REDUCE previews a shorter retention; an unread metric gets that command once it is a day
+old, and reads have been recorded for a week. The services, metrics and patterns are those of --tenant, and are estimated
+from a sample.
 
 Examples:
   otelctl usage
@@ -141,12 +143,14 @@ fn titled(title: String, rows: &comfy_table::Table, count: usize) -> String {
 }
 
 fn tenants(usage: &ClusterUsage, global: &GlobalOptions, limit: usize) -> String {
-    let mut rows = table(&["TENANT", "SIZE", "LAST DAY", "ROLLUPS", "LIMIT", "TO REDUCE"], &[1, 2, 3, 4]);
+    let header = ["TENANT", "SIZE", "LAST DAY", "DAILY GROWTH", "ROLLUPS", "LIMIT", "TO REDUCE"];
+    let mut rows = table(&header, &[1, 2, 3, 4, 5]);
     let selected = Vec::from_iter(usage.tenants.iter().filter(|of| global.matches_tenant(Some(&of.tenant))));
     for of in selected.iter().take(limit) {
         let [bytes, last_day, rollups] = [of.bytes, of.last_day_bytes, of.rollup_bytes].map(format_bytes);
+        let growth = of.daily_growth_bytes.map_or("-".to_owned(), format_bytes);
         let limit = of.bytes_max.map_or("-".to_owned(), format_bytes);
-        rows.add_row([of.tenant.clone(), bytes, last_day, rollups, limit, of.command.clone()]);
+        rows.add_row([of.tenant.clone(), bytes, last_day, growth, rollups, limit, of.command.clone()]);
     }
     let bytes = format_bytes(usage.tenants.iter().map(|tenant| tenant.bytes).sum());
     let title = format!(

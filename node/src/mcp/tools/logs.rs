@@ -6,6 +6,7 @@ use oteld_api::analysis::{BREAKDOWN_PATH, Breakdown};
 use oteld_api::data::Time;
 use oteld_query::logql::view::label_name;
 use oteld_query::logql::{self, ast::Query};
+use oteld_types::SearchSignal;
 use oteld_types::conventions::{ERROR_MESSAGE, EXCEPTION_TYPE, STACK_TRACE, display_text};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -28,7 +29,8 @@ const DETAILS: [&[&str]; 3] = [&["event_name", "trace_id"], EXCEPTION_TYPE, ERRO
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SearchLogs {
-    /// A LogQL log query, such as `{service_name="checkout"} |= "timeout" | detected_level="error"`. Default: all logs.
+    /// A search, such as `timeout service:checkout level:error -healthcheck`, or a LogQL log query, such as
+    /// `{service_name="checkout"} |= "timeout"`. Text without `{` is a search. Default: all logs.
     query: Option<String>,
     /// Selects the logs of this trace. The range is then the time of the trace by default.
     trace_id: Option<String>,
@@ -49,7 +51,8 @@ impl Tool for SearchLogs {
 
     async fn run(self, call: &mut Call) -> Result<(), ApiFailure> {
         let limit = RowLimit::new(call, self.limit, 20)?;
-        let mut query = self.query.clone().unwrap_or_else(|| ALL_LOGS.to_owned());
+        let text = self.query.clone().unwrap_or_else(|| ALL_LOGS.to_owned());
+        let mut query = call.translate_search(SearchSignal::Logs, text).await?;
         let text = query.clone();
         let length_max = call.limits().query_length_max;
         let parsed = call.blocking(move || logql::parse(&text, length_max)).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use oteld_api::analysis::{self as api, SIMILAR_PATH, SimilarTrace, TraceOverview};
 use oteld_query::traceql;
+use oteld_types::SearchSignal;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,8 +19,8 @@ use crate::read::api::{HOUR_NANOS, timestamp};
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SearchTraces {
-    /// A TraceQL search, such as `{resource.service.name = "checkout" && status = error && duration > 500ms}`. Default:
-    /// all traces.
+    /// A search, such as `service:checkout status:error duration>500ms`, or TraceQL, such as
+    /// `{resource.service.name = "checkout"} >> {status = error}`. Text without `{` is a search. Default: all traces.
     query: Option<String>,
     /// The number of traces. Default: 20.
     limit: Option<usize>,
@@ -53,7 +54,8 @@ impl Tool for SearchTraces {
         }
         call.resolve_range(HOUR_NANOS)?;
         let limit = RowLimit::new(call, self.limit, 20)?;
-        let query = self.query.unwrap_or_else(|| "{}".to_owned());
+        let text = self.query.unwrap_or_else(|| "{}".to_owned());
+        let query = call.translate_search(SearchSignal::Spans, text).await?;
         let text = query.clone();
         let length_max = call.limits().query_length_max;
         if call.blocking(move || traceql::parse_metrics(&text, length_max).is_ok()).await {

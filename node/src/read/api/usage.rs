@@ -5,6 +5,7 @@ use oteld_api::usage::{Usage, UsageList, UsageParameters, UsageRow};
 use oteld_columnar::model::Tenant;
 use oteld_query::QueryError;
 use oteld_query::usage::{BreakdownRequest, Consumer};
+use oteld_types::tombstone::DAY_NANOS;
 
 use super::render::respond;
 use super::request::{ApiRequest, ApiResult, Context};
@@ -12,6 +13,9 @@ use crate::read::execute::{merge, run_merged};
 use crate::read::leaf_client::QueryOutcome;
 
 const ROWS_DEFAULT: usize = 10;
+
+/// Reads must have been recorded for this long before a metric is offered for expiry. A report may run only once a week.
+const READS_PERIOD_NANOS_MIN: u64 = 7 * DAY_NANOS;
 
 const UNNAMED_WARNING: &str = "some queries selected series without naming their metric, as `{job=\"shop\"}` does, or were too \
                                many to record; they may have read metrics that are listed as unread";
@@ -37,10 +41,13 @@ pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParam
             warnings.push(format!("the log lines are too diverse: {size} of them are in no pattern"));
         }
         let list = |consumers, keep| list(consumers, limit, &tenant, keep);
+        let mut unread_metrics = list(consumers.unread_metrics, "1d");
+        let reads_period_nanos = now_unix_nano.saturating_sub(reads_since_unix_nano);
+        withhold_early_commands(&mut unread_metrics.rows, reads_period_nanos);
         let body = Usage {
             services: list(consumers.services, "3d"),
             metrics: list(consumers.metrics, "3d"),
-            unread_metrics: list(consumers.unread_metrics, "1d"),
+            unread_metrics,
             reads_since_unix_nano,
             patterns: list(consumers.patterns, "1d"),
             warnings,
@@ -62,4 +69,38 @@ fn list(consumers: Vec<Consumer>, limit: usize, tenant: &Tenant, keep: &str) -> 
         UsageRow { signal, name, service, bytes, last_day_bytes, selector, command }
     };
     UsageList { rows: consumers.into_iter().take(limit).map(row).collect(), count, bytes }
+}
+
+/// Removes the command of each unread metric that nobody has had the time to read.
+fn withhold_early_commands(unread: &mut [UsageRow], reads_period_nanos: u64) {
+    for row in unread {
+        let is_new = row.bytes == row.last_day_bytes;
+        if is_new || reads_period_nanos < READS_PERIOD_NANOS_MIN {
+            row.command = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_types::Signal;
+
+    use super::*;
+
+    #[test]
+    fn only_old_metrics_of_old_clusters_are_offered_for_expiry() {
+        for (days, last_day_bytes, is_offered) in [(7, 10, true), (6, 10, false), (30, 100, false)] {
+            let mut unread = [UsageRow {
+                signal: Signal::Metrics,
+                name: "queue_length".to_owned(),
+                service: None,
+                bytes: 100,
+                last_day_bytes,
+                selector: None,
+                command: Some("otelctl".to_owned()),
+            }];
+            withhold_early_commands(&mut unread, days * DAY_NANOS);
+            assert_eq!(unread[0].command.is_some(), is_offered, "{days} days, {last_day_bytes} bytes");
+        }
+    }
 }

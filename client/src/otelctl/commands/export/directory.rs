@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Format;
 
-/// The arguments that decide the content of an export, as they were written.
+/// The arguments that decide the content of an export. Times are as they were written, and a search is translated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Selection {
     pub tenant: Option<String>,

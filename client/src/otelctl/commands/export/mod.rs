@@ -19,6 +19,7 @@ use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use oteld_api::data::Time;
 use oteld_api::export::{Encoding, ExportParameters};
+use oteld_api::usage::shell_word;
 use oteld_client::export::ExportPage;
 use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
@@ -26,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use self::directory::{Directory, Progress, Selection};
 use self::part::Part;
-use crate::options::{GlobalOptions, local_directory, parse_signal};
+use crate::options::{GlobalOptions, local_directory, parse_signal, translate_search};
 use crate::output::exit::EXIT_PARTIAL;
 use crate::output::print;
 use crate::output::text::row_unit;
@@ -40,15 +41,16 @@ pub(crate) struct ExportOptions {
     /// Write to this directory, or with `-`, write JSON lines to standard output.
     #[arg(value_parser = parse_directory)]
     directory: PathBuf,
-    /// Export only the rows of this PromQL selector, LogQL log query or TraceQL span filter.
+    /// Export only the rows of this PromQL selector, LogQL log query or TraceQL span filter. For logs and traces, text
+    /// without `{` is a search, such as 'timeout service:payment'.
     query: Option<String>,
     /// Export from this event time on: an age like 3d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix
     /// seconds (default: the oldest row).
-    #[arg(long, value_name = "TIME", value_parser = time::checked)]
-    from: Option<String>,
-    /// Export before this event time, in the same formats as --from (default: now).
-    #[arg(long, value_name = "TIME", value_parser = time::checked)]
-    to: Option<String>,
+    #[arg(long, visible_alias = "since", alias = "from", value_name = "TIME", value_parser = time::checked)]
+    start: Option<String>,
+    /// Export before this event time, in the same formats as --start (default: now).
+    #[arg(long, alias = "to", value_name = "TIME", value_parser = time::checked)]
+    end: Option<String>,
     #[arg(long, value_enum, default_value = "otlp")]
     format: Format,
     /// Start new files, and save a checkpoint, after this much uncompressed OTLP.
@@ -82,7 +84,7 @@ pub(crate) async fn run(
     global: &GlobalOptions,
     options: &ExportOptions,
 ) -> Result<ExitCode, ClientError> {
-    let ExportOptions { signal, query, from, to, format, .. } = options;
+    let ExportOptions { signal, query, start, end, format, .. } = options;
     if options.directory.to_string_lossy().contains('{') {
         return Err(ClientError::Invalid(
             "the directory looks like a query; give the directory first".to_owned(),
@@ -91,15 +93,22 @@ pub(crate) async fn run(
     let resolve = |text: &Option<String>| {
         text.as_deref().map(parse_time).transpose().map_err(|error| ClientError::Invalid(error.to_string()))
     };
-    let start = Progress {
+    let mut query = query.clone();
+    if let Some(text) = &mut query
+        && let Some(translated) = translate_search(*signal, text)?
+    {
+        eprintln!("The search translates to: {}", shell_word(&translated));
+        *text = translated;
+    }
+    let progress = Progress {
         selection: Selection {
             tenant: global.tenant.clone(),
-            query: query.clone(),
-            from: from.clone(),
-            to: to.clone(),
+            query,
+            from: start.clone(),
+            to: end.clone(),
             format: *format,
         },
-        time_unix_nano: resolve(from)?.unwrap_or(0)..resolve(to)?.unwrap_or_else(now_unix_nano),
+        time_unix_nano: resolve(start)?.unwrap_or(0)..resolve(end)?.unwrap_or_else(now_unix_nano),
         cursor: None,
         is_complete: false,
         parts: 0,
@@ -108,7 +117,7 @@ pub(crate) async fn run(
     };
     let template = ProgressStyle::with_template("{bar:30} {prefix}, about {eta} left {msg}");
     let bar = ProgressBar::no_length().with_style(template.expect("the template is valid"));
-    let mut export = Export { client, options, bar, progress: start };
+    let mut export = Export { client, options, bar, progress };
     let is_piped = options.directory.as_os_str() == "-";
     let result = if is_piped { export.write_stdout().await } else { export.write_directory().await };
     export.bar.finish_and_clear();
@@ -184,7 +193,7 @@ impl Export<'_> {
     async fn next_page(&mut self) -> Result<ExportPage, ClientError> {
         let Export { client, options, bar, progress } = self;
         let parameters = ExportParameters {
-            query: options.query.clone(),
+            query: progress.selection.query.clone(),
             start: Some(Time::from_unix_nano(progress.time_unix_nano.start)),
             end: Some(Time::from_unix_nano(progress.time_unix_nano.end)),
             cursor: progress.cursor.clone(),

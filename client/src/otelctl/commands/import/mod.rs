@@ -168,7 +168,9 @@ impl FileImport<'_> {
         if 2 * untimed_lines > imported_lines + failed_lines && self.options.parsing.time_unix_nano.is_none()
         {
             self.report.note(&format!(
-                "warning: {untimed_lines} lines have no timestamp, and got the time of another line; check --time-format"
+                "warning: {untimed_lines} lines have no timestamp, and got the time of another line; describe their \
+                 timestamps with --time-format, such as {}",
+                options::TIME_FORMAT_EXAMPLE
             ));
         }
         Ok(())

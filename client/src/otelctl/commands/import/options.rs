@@ -93,6 +93,9 @@ fn absolute_time(text: &str) -> Result<u64, &'static str> {
     )
 }
 
+/// A value of `--time-format`, and a timestamp that it reads.
+pub(super) const TIME_FORMAT_EXAMPLE: &str = "'%y%m%d %H%M%S' for 260131 235959";
+
 fn time_format(text: &str) -> Result<String, ParseError> {
     StrftimeItems::new(text).parse().map(|_| text.to_owned())
 }

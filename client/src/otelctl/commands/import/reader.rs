@@ -15,17 +15,21 @@ use serde::{Deserialize, Serialize};
 use super::container::Output;
 use super::layout::{Layout, is_indented};
 use super::lines::{Input, Line, Lines, Position, TOO_LONG};
-use super::options::{Format, Parsing};
+use super::options::{Format, Parsing, TIME_FORMAT_EXAMPLE};
 use super::otlp;
 use super::records::{Joiner, Record};
 use super::report::{Items, Problem};
 use super::text::{self, TextBatch, TextState};
 use super::timestamps::TimestampParser;
+use crate::output::text::abbreviated;
 use crate::time::now_unix_nano;
 
 /// Limits on the lines that are buffered to find the first timestamp and the usual layout.
 const LOOKAHEAD_LINES_MAX: usize = 1000;
 const LOOKAHEAD_BYTES_MAX: usize = 1 << 20;
+
+/// An error shows this much of a line.
+const SHOWN_CHARS_MAX: usize = 160;
 
 /// A file is OTLP if one of this many first lines is. Its very first line may be malformed.
 const FORMAT_LINES: usize = 10;
@@ -246,9 +250,27 @@ fn initial_state(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> anyhow:
     if let Some(error) = times.into_iter().find_map(Result::err) {
         return Err(error.into());
     }
-    bail!(
-        "found no timestamp in the first {} lines; pass --time-format or --time-field, or a fixed time such as --time {}",
+    bail!(missing_timestamps(head, timestamps))
+}
+
+/// Describes a file without recognized timestamps: what was looked for, a line of the file, and the options that help.
+fn missing_timestamps(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> String {
+    let mut message = "found no timestamp".to_owned();
+    if let Some(format) = &timestamps.options.time_format {
+        message += &format!(" of the format '{format}'");
+    }
+    if let Some(field) = &timestamps.options.time_field {
+        message += &format!(" in the field '{field}'");
+    }
+    let line = head.iter().find(|line| !line.trim().is_empty()).map_or("", |line| line.trim_end());
+    format!(
+        "{message} in the first {} lines, such as:\n    {}\n\
+         Pass one of these:\n  \
+           --time-format FORMAT  the strftime format, such as {TIME_FORMAT_EXAMPLE}\n  \
+           --time-field KEY      the JSON or logfmt field that has the time\n  \
+           --time TIME           a fixed time for all lines, such as {}",
         head.len(),
+        abbreviated(line, SHOWN_CHARS_MAX),
         crate::time::format(timestamps.modified_unix_nano)
     )
 }

@@ -281,6 +281,20 @@ fn a_prefix_of_varying_length_starts_records() {
 }
 
 #[test]
+fn missing_timestamps_show_a_line_and_a_working_example() {
+    let content = b"260131 235959 INFO \x1b[2Jstarted\n";
+    let with_format = |format: &str| Parsing { time_format: Some(format.to_owned()), ..Parsing::default() };
+    let message = read_with(content, &with_format("%d.%m."), None).unwrap_err().to_string();
+    assert!(message.contains("of the format '%d.%m.'"), "{message}");
+    assert!(message.contains("\n    260131 235959 INFO  [2Jstarted\n"), "{message}");
+    let example = message.split('\'').nth(3).unwrap();
+    assert_eq!(
+        records(&read_with(content, &with_format(example), None).unwrap())[0].0,
+        1_769_903_999 * SECOND
+    );
+}
+
+#[test]
 fn occasional_dates_are_not_the_times_of_a_file() {
     let line = |n: u64| {
         let message =

@@ -82,7 +82,7 @@ async fn migrate(
     options: &MigrateOptions,
 ) -> Result<Report, Failure> {
     let invalid = |error: anyhow::Error| Failure::Other(ClientError::Invalid(format!("{error:#}")));
-    let MigrateOptions { kind, url, from, to, access, .. } = options;
+    let MigrateOptions { kind, url, start, end, access, .. } = options;
     let selector = &Selector::parse(*kind, options.selector.as_deref()).map_err(invalid)?;
     let source = &Source::new(options).map_err(invalid)?;
     let range = time_range(options).map_err(invalid)?;
@@ -92,7 +92,7 @@ async fn migrate(
     }
 
     let account = (&access.source_tenant, &access.source_user, &access.source_token);
-    let input = (kind, url, account, &selector.text, from, to);
+    let input = (kind, url, account, &selector.text, start, end);
     let checkpoint = Checkpoint::new("migrate", input, global, options.state_dir.as_deref());
     let saved = checkpoint.as_ref().filter(|_| !options.restart).and_then(Checkpoint::load::<Progress>);
     if let Some(saved) = &saved {
@@ -134,8 +134,8 @@ async fn migrate(
 fn time_range(options: &MigrateOptions) -> anyhow::Result<Range<u64>> {
     let now = now_unix_nano();
     let resolve = |text| time::parse(text, now).map(|time| time - time % MILLISECOND_NANOS);
-    let range = resolve(&options.from)?..resolve(&options.to)?;
-    if range.is_empty() { Err(anyhow!("--from must be before --to")) } else { Ok(range) }
+    let range = resolve(&options.start)?..resolve(&options.end)?;
+    if range.is_empty() { Err(anyhow!("--start must be before --end")) } else { Ok(range) }
 }
 
 async fn copy(reader: Reader<'_>, writer: &mut Writer<'_>) -> Result<(), Failure> {

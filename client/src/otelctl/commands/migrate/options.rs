@@ -15,10 +15,10 @@ Exit status: 0 the counts are equal; 1 they differ, oteld rejected data, or the 
 or invalid usage.
 
 Examples:
-  otelctl migrate prometheus http://prometheus:9090 --from 90d
-  otelctl migrate prometheus http://mimir:8080/prometheus '{job=\"shop\"}' --from 2026-01-01 --source-tenant team-a
-  otelctl migrate victoria-metrics http://victoria:8428 --from 1y
-  otelctl migrate loki http://loki:3100 '{namespace=~\".+\"}' --from 30d")]
+  otelctl migrate prometheus http://prometheus:9090 --start 90d
+  otelctl migrate prometheus http://mimir:8080/prometheus '{job=\"shop\"}' --start 2026-01-01 --source-tenant team-a
+  otelctl migrate victoria-metrics http://victoria:8428 --start 1y
+  otelctl migrate loki http://loki:3100 '{namespace=~\".+\"}' --start 30d")]
 pub(crate) struct MigrateOptions {
     #[arg(value_enum, value_name = "KIND")]
     pub(super) kind: Kind,
@@ -27,11 +27,11 @@ pub(crate) struct MigrateOptions {
     /// Copy only the series or streams of this selector (default: all series). Loki needs one.
     pub(super) selector: Option<String>,
     /// Copy from this time on: an age like 90d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = time::checked)]
-    pub(super) from: String,
-    /// Copy before this time, in the same formats as --from.
-    #[arg(long, value_name = "TIME", default_value = "now", value_parser = time::checked)]
-    pub(super) to: String,
+    #[arg(long, visible_alias = "since", alias = "from", value_name = "TIME", value_parser = time::checked)]
+    pub(super) start: String,
+    /// Copy before this time, in the same formats as --start.
+    #[arg(long, alias = "to", value_name = "TIME", default_value = "now", value_parser = time::checked)]
+    pub(super) end: String,
     /// Ignore the checkpoint of an interrupted migration, and copy everything again.
     #[arg(long)]
     pub(super) restart: bool,

@@ -157,10 +157,10 @@ impl Fixture {
 
     /// Migrates two windows.
     async fn migrate(&self, kind: &str, further: &[&str]) -> anyhow::Result<Report> {
-        let [from, to] = [0, 14_400].map(|offset| format!("{}", START_SECONDS + offset));
+        let [start, end] = [0, 14_400].map(|offset| format!("{}", START_SECONDS + offset));
         let state_dir = self.state_dir.path().to_str().unwrap();
         let command = ["otelctl", "--endpoint", &self.endpoint, "migrate", kind, &self.source];
-        let options = ["--from", &from, "--to", &to, "--state-dir", state_dir];
+        let options = ["--start", &start, "--end", &end, "--state-dir", state_dir];
         let CommandLine { global, command: Command::Migrate(options) } =
             CommandLine::parse_from([&command, further, &options].concat());
         let client = global.connection.client(None).unwrap();
