@@ -8,7 +8,7 @@
 #   cluster status   docker compose -f cluster.yml exec front-1 otelctl cluster status
 #
 # `--profile collector` adds an OpenTelemetry Collector on localhost:5317 (gRPC) and localhost:5318 (HTTP).
-# See docs/guides/collector.md.
+# See docs/guides/collector.md. `-f cluster-alertmanager.yml` adds Alertmanager.
 name: oteld
 
 x-node: &node

@@ -28,6 +28,7 @@ pub mod cardinality;
 mod connect;
 pub mod manifest;
 mod rules;
+mod notifications;
 mod deletion;
 mod usage;
 pub mod export;
@@ -141,6 +142,11 @@ impl Client {
     #[must_use]
     pub fn with_tenant(self, tenant: impl Into<String>) -> Client {
         Client { tenant: Some(tenant.into()), ..self }
+    }
+
+    /// Returns the URL of the node, without any credentials.
+    pub fn public_endpoint(&self) -> String {
+        self.endpoint.origin().ascii_serialization() + self.endpoint.path().trim_end_matches('/')
     }
 
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {

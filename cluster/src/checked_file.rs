@@ -16,7 +16,7 @@ const EDITION_BASE: u8 = b'1';
 const HEADER: usize = 16;
 
 /// Atomically replaces the file at `path`: a crash leaves either the old or the new content.
-pub(crate) fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     disk.replace(path, &encode(FORMAT_EDITION, bytes))
 }
 
@@ -34,7 +34,7 @@ fn checksum(edition: u8, payload: &[u8]) -> [u8; 8] {
 /// # Errors
 /// `InvalidData` if the file is corrupt. An intact file of another edition gives an error that wraps
 /// [`ForeignEdition`](oteld_types::ForeignEdition).
-pub(crate) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     if !disk.exists(path)? {
         return Ok(None);
     }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::state::types::{Limits, NodeState, Roles, Settings, SizeExpiry};
+use crate::state::{AlertingItem, AlertingKey};
 
 /// A change to the cluster metadata, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -115,6 +116,8 @@ pub enum Command {
     SetRuleFiles { tenant: String, files: BTreeMap<String, Option<Bytes>> },
     /// Compare-and-set of a saved view or board. `None` means that it does not exist. The metadata does not interpret it.
     SetSavedItem { tenant: String, name: String, expect: Option<String>, to: Option<String> },
+    /// Compare-and-set of a destination or a silence. `None` means that it does not exist.
+    SetAlertingItem { key: AlertingKey, expect: Option<AlertingItem>, to: Option<AlertingItem> },
 
     /// Stores a token of a backup under `id`, which must exceed the last id. Has no effect if the token was restored
     /// before, even if it was revoked since.

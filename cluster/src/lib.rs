@@ -12,7 +12,7 @@
 //! [`raft`] replicates the metadata among the meta members, and [`handle`] exposes it to the rest of a node.
 
 pub mod dead_nodes;
-mod checked_file;
+pub mod checked_file;
 pub mod command;
 mod copysets;
 mod edition;

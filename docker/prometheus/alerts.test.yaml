@@ -342,6 +342,25 @@ tests:
           - { labels: '{alertname="OteldRulesFailing"}', value: 1 }
           - { labels: '{alertname="OteldRulesSlow"}', value: 1 }
 
+  - name: With destinations, only their failures are reported
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x90
+      - series: oteld_rules_alerts{job="oteld", instance="a", state="firing"}
+        values: 2x60
+      - series: oteld_rules_sent_alerts_total{job="oteld", instance="a"}
+        values: 0x60
+      - series: oteld_rules_destinations{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_rules_notification_failures_total{job="oteld", instance="a"}
+        values: 0+2x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="OteldNotificationsFailing"}', value: 1 }
+
   - name: One Alertmanager fails and then all, and a front without alerts is quiet
     interval: 1m
     input_series:

@@ -316,11 +316,19 @@ groups:
         annotations:
           summary: Requests from {{ $labels.job }} to an Alertmanager fail.
           runbook_url: docs/runbooks/failing-rules.md#undelivered-alerts
-      # Also fires if no Alertmanager is configured.
+      - alert: OteldNotificationsFailing
+        expr: sum by (job) (rate(oteld_rules_notification_failures_total[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A destination of {{ $labels.job }} does not accept its notifications.
+          runbook_url: docs/runbooks/failing-rules.md#undelivered-alerts
+      # Also fires if there is neither an Alertmanager nor a destination.
       - alert: OteldAlertsUndelivered
         expr: |
           sum by (job, instance) (oteld_rules_alerts{state="firing"}) > 0
           and sum by (job, instance) (rate(oteld_rules_sent_alerts_total[5m])) == 0
+          unless sum by (job, instance) (oteld_rules_destinations) > 0
         for: 5m
         labels: { severity: critical }
         annotations:

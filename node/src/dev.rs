@@ -293,6 +293,11 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
     front.listen.otlp_grpc = options.otlp_grpc.clone();
     front.listen.otlp_http = options.otlp_http.clone();
     front.listen.query = options.query.clone();
+    // On another interface, the port may be published under any address.
+    if options.query.parse().is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback()) {
+        let scheme = if options.secrets.is_some() { "https" } else { "http" };
+        front.rules.external_url = format!("{scheme}://{}", options.query);
+    }
     if options.no_statistics {
         front.statistics.interval = Duration::ZERO;
     }

@@ -26,6 +26,7 @@ mod deletion;
 mod usage;
 mod doctor;
 mod edit;
+mod alerting;
 mod mcp;
 mod console;
 

@@ -11,6 +11,7 @@ use crate::commands::cardinality::{self, CardinalityArguments};
 use crate::commands::cert::{self, CertCommand};
 use crate::commands::cluster::{self, ClusterCommand};
 use crate::commands::delete::{self, DeleteCommand};
+use crate::commands::destinations::{self, DestinationsCommand};
 use crate::commands::diagnose::{self, DiagnoseArguments};
 use crate::commands::doctor::{self, DoctorArguments};
 use crate::commands::export::{self, ExportOptions};
@@ -25,6 +26,8 @@ use crate::commands::rules::{self, RulesCommand};
 use crate::commands::sampling::{self, SamplingCommand};
 use crate::commands::services::{self, ServicesArguments};
 use crate::commands::shards::{self, ShardsCommand};
+use crate::commands::silences::{self, SilencesCommand};
+use crate::commands::slos;
 use crate::commands::storage::{self, StorageCommand};
 use crate::commands::tenant::{self, RedactCommand, TenantCommand};
 use crate::commands::token::{self, TokenCommand};
@@ -94,10 +97,11 @@ Examples:
         subcommand,
         after_help = "\
 Without --yes, shows the number of rows and some examples, and exits with 1. Rows that arrive later are deleted too if
-their event time is in the range.
+their event time is in the range. A search never deletes: it shows its rows, and the query to run with --yes.
 
 Examples:
-  otelctl delete logs '{service_name=\"shop\"} |= \"password=\"' --from 3d
+  otelctl delete logs '{service_name=\"shop\"} |= \"password=\"' --start 3d
+  otelctl delete logs 'password= service:shop'
   otelctl delete traces '{ span.user.id = \"42\" }' --yes --wait
   otelctl --tenant shop delete metrics 'http_requests_total{path=~\"/users/.+\"}' --yes
   otelctl delete status"
@@ -114,6 +118,18 @@ Examples:
     /// Check, load, list or delete alerting and recording rules.
     #[command(subcommand)]
     Rules(RulesCommand),
+    /// Show, change or test where notifications of alerts are sent: webhooks, Slack and email.
+    Destinations {
+        #[command(subcommand)]
+        command: Option<DestinationsCommand>,
+    },
+    /// List, add or end silences, which keep alerts from the destinations.
+    Silences {
+        #[command(subcommand)]
+        command: Option<SilencesCommand>,
+    },
+    /// Show the SLOs with the error budget that is left. `rules load` defines them.
+    Slos,
     /// Show or change how traces are sampled.
     #[command(after_help = "\
 Without a command, shows the policies and the numbers of dropped spans. Each tenant has its own policy.
@@ -159,9 +175,10 @@ Examples:
     /// Export rows as OTLP JSON lines or Parquet. Running it again resumes an interrupted export.
     #[command(after_help = "\
 Examples:
-  otelctl export logs ./out '{service_name=\"shop\"} |= \"error\"' --from 7d
+  otelctl export logs ./out '{service_name=\"shop\"} |= \"error\"' --start 7d
+  otelctl export logs - 'KeyError service:shop' --start 1d
   otelctl export traces ./out --format parquet
-  otelctl export metrics - 'up{job=\"shop\"}' --from 1h | jq .")]
+  otelctl export metrics - 'up{job=\"shop\"}' --start 1h | jq .")]
     Export(ExportOptions),
     /// Copy history from Prometheus, Mimir, VictoriaMetrics or Loki. Running it again stores nothing twice.
     Migrate(MigrateOptions),
@@ -221,6 +238,9 @@ pub(crate) async fn run(Arguments { global, command }: &Arguments) -> Result<Exi
         Command::Retention { command } => retention::run(client, global, command).await,
         Command::Rollups => rollups::show(client, output).await,
         Command::Rules(command) => rules::run(client, global, command).await,
+        Command::Destinations { command } => destinations::run(client, global, command.as_ref()).await,
+        Command::Silences { command } => silences::run(client, output, command.as_ref()).await,
+        Command::Slos => slos::run(client, output).await,
         Command::Sampling { command } => sampling::run(client, global, command.as_ref()).await,
         Command::Token(command) => token::run(client, global, command).await.map(|()| ExitCode::SUCCESS),
         Command::Tenant { command } => {

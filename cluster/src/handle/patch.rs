@@ -10,7 +10,9 @@ use oteld_types::{MetaId, NodeId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{ClusterState, Loss, MetaMember, Node, ShardEntry, TenantEntry, TenantSampling};
+use crate::state::{
+    AlertingItem, AlertingKey, ClusterState, Loss, MetaMember, Node, ShardEntry, TenantEntry, TenantSampling,
+};
 
 /// The difference between two versions of the metadata.
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,6 +29,8 @@ pub struct Patch {
     policies: MapPatch<String, TenantPolicy>,
     rule_files: MapPatch<(String, String), Bytes>,
     saved_items: MapPatch<(String, String), String>,
+    #[serde(default = "MapPatch::empty")]
+    alerting_items: MapPatch<AlertingKey, AlertingItem>,
     metric_reads: MapPatch<String, BTreeMap<String, u64>>,
     options: MapPatch<String, String>,
     losses: ListPatch<Loss>,
@@ -49,6 +53,7 @@ pub fn patch(last: &ClusterState, state: &ClusterState) -> Patch {
         policies: MapPatch::new(&last.policies.by_tenant, take(&mut rest.policies.by_tenant)),
         rule_files: MapPatch::new(&last.rule_files, take(&mut rest.rule_files)),
         saved_items: MapPatch::new(&last.saved_items, take(&mut rest.saved_items)),
+        alerting_items: MapPatch::new(&last.alerting_items, take(&mut rest.alerting_items)),
         metric_reads: MapPatch::new(&last.metric_reads, take(&mut rest.metric_reads)),
         options: MapPatch::new(&last.options, take(&mut rest.options)),
         losses: ListPatch::new(&last.losses, take(&mut rest.losses)),
@@ -79,6 +84,7 @@ impl Patch {
         state.policies.by_tenant = self.policies.apply(&last.policies.by_tenant);
         state.rule_files = self.rule_files.apply(&last.rule_files);
         state.saved_items = self.saved_items.apply(&last.saved_items);
+        state.alerting_items = self.alerting_items.apply(&last.alerting_items);
         state.metric_reads = self.metric_reads.apply(&last.metric_reads);
         state.options = self.options.apply(&last.options);
         state.losses = self.losses.apply(&last.losses);
@@ -91,6 +97,10 @@ impl Patch {
 struct MapPatch<K, V>(Vec<(K, Option<V>)>);
 
 impl<K: Ord + Clone, V: PartialEq + Clone> MapPatch<K, V> {
+    fn empty() -> Self {
+        MapPatch(Vec::new())
+    }
+
     fn new(last: &BTreeMap<K, V>, next: BTreeMap<K, V>) -> Self {
         let removed = last.keys().filter(|key| !next.contains_key(key));
         let mut changes = Vec::from_iter(removed.map(|key| (key.clone(), None)));
@@ -207,6 +217,9 @@ mod tests {
             Quota { active_series: Some(number), ..Quota::default() };
         state.rule_files.insert((name.clone(), name.clone()), vec![1; version.into()].into());
         state.saved_items.insert((name.clone(), name.clone()), version.to_string());
+        let kind = crate::state::AlertingKind::Silence;
+        let silence = AlertingKey { tenant: name.clone(), kind, name: name.clone() };
+        state.alerting_items.insert(silence, AlertingItem(version.to_string()));
         state.metric_reads.entry(name.clone()).or_default().insert(name.clone(), number);
         state.options.insert(name, version.to_string());
     }

@@ -31,6 +31,10 @@ pub enum Feature {
     ChangeLogs,
     /// Enables the estimates of TraceQL metrics, whose bounds need further fields in the leaves' replies.
     Estimates,
+    /// Enables the destinations of alerts, and silences.
+    Notifications,
+    /// Enables the service of a board, and the widths, legends, colours and numbers of its panels.
+    BoardOptions,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -47,7 +51,9 @@ impl Feature {
             | Feature::ExceptionRecords
             | Feature::SegmentVersion2
             | Feature::ChangeLogs
-            | Feature::Estimates => 2,
+            | Feature::Estimates
+            | Feature::Notifications
+            | Feature::BoardOptions => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -78,6 +84,7 @@ impl ClusterState {
             {
                 Feature::PartialResponseSetting
             }
+            Command::SetAlertingItem { .. } => Feature::Notifications,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };

@@ -4,6 +4,7 @@
 //! The state is serialized as MessagePack with named fields. A new field is omitted while it has its default, so that the
 //! previous release can decode the state. It contains no hash maps, so equal states serialize to equal bytes.
 
+mod alerting;
 mod features;
 mod layouts;
 mod metric_reads;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, Rejected};
 
+pub use alerting::{AlertingItem, AlertingItems, AlertingKey, AlertingKind};
 pub use features::{FEATURE_LEVEL, Feature};
 pub use layouts::SHARDS_MAX;
 pub use metric_reads::MetricReads;
@@ -72,6 +74,8 @@ pub struct ClusterState {
     pub rule_files: RuleFiles,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub saved_items: SavedItems,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub alerting_items: AlertingItems,
     #[serde(skip_serializing_if = "Tombstones::is_initial")]
     pub tombstones: Tombstones,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -155,6 +159,7 @@ impl ClusterState {
             Command::SetSavedItem { tenant, name, expect, to } => {
                 self.set_saved_item((tenant, name), expect, to)
             }
+            Command::SetAlertingItem { key, expect, to } => self.set_alerting_item(key, expect, to),
             Command::RestoreToken { origin, id, token } => self.policies.restore_token(origin, id, *token),
             Command::RestoreHashKey { expect, key } => self.policies.restore_hash_key(expect, key),
             Command::RestoreTailSampling { tenant, until } => self.restore_tail_sampling(tenant, until),

@@ -346,7 +346,7 @@ pub fn incomplete_metrics(groups: &[(&Group, &GroupState)]) -> BTreeSet<String> 
 }
 
 /// Returns whether an expression contains one of `metrics` as a word. A false positive only delays a resolution.
-fn reads_any(rule: &Rule, metrics: &BTreeSet<String>) -> bool {
+pub(crate) fn reads_any(rule: &Rule, metrics: &BTreeSet<String>) -> bool {
     let mut words = rule.expression.split(|c: char| !c.is_alphanumeric() && !"_:.".contains(c));
     !metrics.is_empty() && rule.language == Language::PromQl && words.any(|word| metrics.contains(word))
 }

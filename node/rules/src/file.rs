@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use oteld_api::slos::{Slo, SloQueries, WINDOW_VARIABLE};
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::logql::{self, Direction, QueryParameters, QueryTime};
 use oteld_query::string_literal::string_literal;
@@ -14,6 +15,7 @@ use serde::de::IgnoredAny;
 use serde_saphyr::{Options, Spanned, UserMessageFormatter};
 
 use crate::group::{Group, Language, Rule, RuleKind};
+use crate::slo::Objective;
 
 const INTERVAL_MS_MIN: i64 = 1000;
 const TRACEQL_RANGE_MS: i64 = 300_000;
@@ -56,10 +58,13 @@ pub fn parse(text: &str, language: Option<Language>) -> Result<RuleFile, Vec<Dia
                 message: error.without_snippet().render_with_formatter(&UserMessageFormatter),
             }]
         })?;
-    let nodes = groups_of(documents.into_iter().flatten().collect());
+    let mut documents = VecDeque::from_iter(documents.into_iter().flatten());
+    let slos = Vec::from_iter(documents.iter_mut().flat_map(|document| document.slos.take()).flatten());
+    let nodes = groups_of(documents);
     let mut validator =
         Validator { language, prefers_promql: is_prometheus_file(&nodes), ..Validator::default() };
-    let groups = nodes.iter().map(|node| validator.group(node)).collect();
+    let mut groups = Vec::from_iter(nodes.iter().map(|node| validator.group(node)));
+    groups.extend(slos.iter().filter_map(|node| validator.slo(node)));
     let Validator { mut errors, warnings, .. } = validator;
     errors.sort_by_key(|error| error.line);
     if errors.is_empty() { Ok(RuleFile { groups, warnings }) } else { Err(errors) }
@@ -93,6 +98,8 @@ type Pairs = Option<BTreeMap<String, Spanned<Option<String>>>>;
 #[serde(deny_unknown_fields)]
 struct FileNode {
     groups: Option<Vec<GroupNode>>,
+    /// Not part of Prometheus' format.
+    slos: Option<Vec<Spanned<Slo>>>,
     /// Files for Mimir's and Loki's tools have this key.
     #[serde(rename = "namespace")]
     _namespace: Option<IgnoredAny>,
@@ -184,7 +191,16 @@ impl Validator {
         }
         let query_offset_ms = self.duration(&node.query_offset);
         let rules = node.rules.iter().flatten().filter_map(|rule| self.rule(rule, node)).collect();
-        Group { name, interval_ms, query_offset_ms, limit: node.limit.unwrap_or(0), rules }
+        Group { name, interval_ms, query_offset_ms, limit: node.limit.unwrap_or(0), rules, slo: None }
+    }
+
+    fn slo(&mut self, node: &Spanned<Slo>) -> Option<Group> {
+        self.subject = format!("SLO {:?}", node.value.name);
+        let group = slo_group(&node.value).inspect_err(|error| self.reject(node, &error.message)).ok()?;
+        if !self.group_names.insert(group.name.clone()) {
+            self.reject(node, "an SLO needs a unique name");
+        }
+        Some(group)
     }
 
     fn rule(&mut self, node: &Spanned<RuleNode>, group: &GroupNode) -> Option<Rule> {
@@ -298,6 +314,25 @@ impl Validator {
         }
         language
     }
+}
+
+/// Validates an SLO, and returns its rules.
+fn slo_group(slo: &Slo) -> Result<Group, QueryError> {
+    let objective = Objective::new(slo)?;
+    let SloQueries { errors, total, error_ratio, .. } = &objective.queries;
+    for (subject, query) in
+        [("`errors`", errors), ("`total`", total), ("the ratio of `errors` and `total`", error_ratio)]
+    {
+        plan_promql(&query.replace(WINDOW_VARIABLE, "5m"))
+            .map_err(|error| QueryError::bad(format!("invalid PromQL in {subject}: {error}")))?;
+    }
+    for (name, text) in &slo.labels {
+        if name.is_empty() || name == "__name__" {
+            return Err(QueryError::bad(format!("invalid label name {name:?}")));
+        }
+        AlertTemplate::parse(text).map_err(|error| QueryError::bad(format!("label {name:?}: {error}")))?;
+    }
+    Ok(objective.group())
 }
 
 /// Returns whether all expressions other than TraceQL are PromQL, and some are not also LogQL.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 pub use oteld_api::rules::QueryLanguage as Language;
+use oteld_api::slos::Slo;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -18,6 +19,9 @@ pub struct Group {
     /// Maximum number of series in the result of each rule; 0 means unlimited.
     pub limit: usize,
     pub rules: Vec<Rule>,
+    /// The SLO from which the rules were generated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slo: Option<Slo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

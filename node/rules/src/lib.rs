@@ -2,20 +2,28 @@
 //!
 //! [`parse`] validates a file and returns its [`Group`]s. A [`Schedule`] gives the evaluation times of a group. At each of
 //! them, an [`Evaluator`] computes the next [`GroupState`] from the previous one, so any front that has the state can
-//! continue. The crate has no clock and does no I/O: the caller provides a [`Backend`].
+//! continue. The crate has no clock and does no I/O: the caller provides a [`Backend`]. [`notification`] decides who is told
+//! about the alerts.
 
 mod file;
+mod slo;
+mod anomalies;
 mod group;
 mod schedule;
 mod evaluate;
 mod expand;
 mod series;
 mod state;
+mod history;
+pub mod notification;
 
+pub use anomalies::{ANOMALY_EXPRESSION, ANOMALY_METRIC, anomaly_group};
 pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
 pub use file::{Diagnostic, RuleFile, parse};
 pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode};
+pub use history::{PastEpisode, history_selectors, past_episodes};
 pub use schedule::Schedule;
+pub use slo::{Objective, SLO_LABEL};
 pub use state::{Alert, AlertState, GroupState, RuleState};
 
 #[cfg(test)]

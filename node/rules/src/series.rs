@@ -10,7 +10,7 @@ use crate::group::Rule;
 use crate::state::{Alert, RuleState};
 
 /// The value of this metric is the time at which an alert became active, in Unix seconds.
-const FOR_STATE: &str = "ALERTS_FOR_STATE";
+pub(crate) const FOR_STATE: &str = "ALERTS_FOR_STATE";
 
 /// The samples of one rule evaluation.
 pub(crate) type Output = BTreeMap<Labels, Sample>;

@@ -38,7 +38,7 @@ pub struct RuleState {
     /// Pending, firing and recently resolved alerts.
     pub alerts: BTreeMap<Labels, Alert>,
     /// The time of the evaluation that computed `alerts`.
-    advanced_at_ms: Option<i64>,
+    pub(crate) advanced_at_ms: Option<i64>,
     /// The time of the first successful evaluation.
     started_at_ms: Option<i64>,
     /// The first and the latest of the consecutive evaluations for which data was unavailable.

@@ -61,6 +61,13 @@ impl Gatherer {
                 )));
             }
         }
+        let kept = stored
+            .iter()
+            .filter(|(name, _)| !files.contains_key(**name))
+            .map(|(name, content)| (*name, *content));
+        check_slo_names(
+            kept.chain(files.iter().filter_map(|(name, content)| Some((name, content.as_ref()?)))),
+        )?;
         let mut lines = Vec::new();
         files.retain(|name, content| {
             let effect = match (stored.get(name), &*content) {
@@ -88,6 +95,22 @@ impl Gatherer {
         _ = self.meta.read().await;
         Ok(ChangeResponse { message: lines.join("\n") })
     }
+}
+
+/// Two SLOs of the same name would record the same series.
+fn check_slo_names<'a>(files: impl Iterator<Item = (&'a String, &'a Bytes)>) -> Result<(), AdminError> {
+    let mut names = BTreeMap::new();
+    for (file, content) in files {
+        for slo in oteld_rules::decode(content).into_iter().flatten().filter_map(|group| group.slo) {
+            if let Some(other) = names.insert(slo.name.clone(), file) {
+                let name = slo.name;
+                return Err(AdminError::Conflict(format!(
+                    "the SLO {name:?} is in both {other} and {file}; rename one"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Detects two files that only happen to have the same name, such as the `alerts.yaml` of two mixins.

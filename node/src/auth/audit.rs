@@ -18,6 +18,7 @@ use http::StatusCode;
 use oteld_api::admin::access::TOKENS_PATH;
 use oteld_api::admin::backup::{RESTORE_PATH, SNAPSHOTS_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
+use oteld_api::notifications::ADMIN_DESTINATIONS_PREFIX;
 use oteld_env::Env;
 use oteld_types::policy::MASK;
 use parking_lot::Mutex;
@@ -152,6 +153,10 @@ impl AuditLog {
             };
             record.body = serde_json::from_slice(&body).unwrap_or_default();
             hide_masks(&mut record.body);
+            if request.uri().path().starts_with(ADMIN_DESTINATIONS_PREFIX) {
+                // Even a malformed request can have a secret anywhere else.
+                record.body = record.body.get("options").cloned().unwrap_or_default();
+            }
             *request.body_mut() = body.into();
         }
         // In a task of its own, so that a client cannot avoid the record by disconnecting.

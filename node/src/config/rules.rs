@@ -15,6 +15,10 @@ pub struct RulesConfig {
     pub alertmanagers: Vec<String>,
     pub alertmanager_token_file: String,
     pub alertmanager_ca_file: String,
+    /// Certificate authorities for the destinations of tenants, in addition to the system's.
+    pub destination_ca_file: String,
+    /// Whether a destination may have a link-local address, such as that of a cloud's metadata service.
+    pub allow_link_local: bool,
     /// The URL at which users reach the query port, for links in alerts.
     pub external_url: String,
     /// `name=value` pairs to add to the alerts that are sent.
@@ -38,6 +42,8 @@ impl Default for RulesConfig {
             alertmanagers: Vec::new(),
             alertmanager_token_file: String::new(),
             alertmanager_ca_file: String::new(),
+            destination_ca_file: String::new(),
+            allow_link_local: false,
             external_url: String::new(),
             external_labels: Vec::new(),
             interval: Duration::from_mins(1),

@@ -1,11 +1,14 @@
-//! Saves and deletes single alerting rules. Each becomes a rule file of its own.
+//! Saves and deletes single alerting rules and SLOs. Each becomes a rule file of its own.
+
+use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use http::StatusCode;
-use oteld_api::rules::{AlertRule, CONSOLE_FILE_PREFIX, ChangeRules};
-use serde_json::json;
+use oteld_api::rules::{AlertRule, CONSOLE_FILE_PREFIX, ChangeRules, QueryLanguage};
+use oteld_api::slos::SaveSlo;
+use serde_json::{Value, json};
 
 use super::Item;
 use crate::admin::gather::Gatherer;
@@ -19,57 +22,118 @@ const RULE_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of alerts of one rule.
 const ALERTS_MAX: usize = 1000;
 
+/// A rule file that a user saves.
+struct UserFile {
+    tenant: String,
+    name: String,
+    /// Names its content in messages.
+    subject: String,
+    content: Value,
+    language: QueryLanguage,
+    may_replace: bool,
+}
+
 pub(super) async fn save(
     State(gatherer): State<Gatherer>,
     Item { tenant, name }: Item,
     request: Result<Json<AlertRule>, JsonRejection>,
 ) -> Result<StatusCode, AdminError> {
     let AlertRule { language, expr, r#for, range, labels, annotations, replace } = request?.0;
-    if labels.contains_key(TENANT_LABEL) {
-        return Err(AdminError::Invalid(format!("the label {TENANT_LABEL} is reserved")));
-    }
+    check_labels(&labels)?;
     let rule = json!({
         "alert": name, "expr": expr, "for": r#for, "range": range, "labels": labels, "annotations": annotations,
     });
-    // JSON is valid YAML.
-    let text =
-        json!({ "groups": [{ "name": name, "interval": INTERVAL, "limit": ALERTS_MAX, "rules": [rule] }] });
-    let text = text.to_string();
-    if text.len() > RULE_BYTES_MAX {
-        return Err(AdminError::Invalid(format!("the rule exceeds {} KiB", RULE_BYTES_MAX >> 10)));
-    }
+    let file = UserFile {
+        tenant,
+        name: format!("{CONSOLE_FILE_PREFIX}{name}"),
+        subject: format!("the alert {name:?}"),
+        content: json!({ "groups": [{ "name": name, "interval": INTERVAL, "limit": ALERTS_MAX, "rules": [rule] }] }),
+        language,
+        may_replace: replace,
+    };
+    save_file(&gatherer, file).await
+}
 
-    let file = format!("{CONSOLE_FILE_PREFIX}{name}");
-    let state = gatherer.latest_state().await?;
-    let exists = state.rule_files.contains_key(&(tenant.clone(), file.clone()));
-    let files = state.rule_files.keys();
-    let count =
-        files.filter(|(owner, file)| *owner == tenant && file.starts_with(CONSOLE_FILE_PREFIX)).count();
-    if exists && !replace {
-        return Err(AdminError::Conflict(format!("the alert {name:?} already exists; choose another name")));
+pub(super) async fn save_slo(
+    State(gatherer): State<Gatherer>,
+    Item { tenant, name }: Item,
+    request: Result<Json<SaveSlo>, JsonRejection>,
+) -> Result<StatusCode, AdminError> {
+    let SaveSlo { slo, replace } = request?.0;
+    check_labels(&slo.labels)?;
+    if slo.name != name {
+        return Err(AdminError::Invalid("the name of the SLO differs from that in the path".to_owned()));
     }
-    if !exists && count >= RULES_MAX {
-        return Err(AdminError::Invalid(format!(
-            "a tenant can create {RULES_MAX} alerts this way; delete one, or load a file with `otelctl rules load`"
-        )));
-    }
-    let load = [(file.clone(), text)].into();
-    let change =
-        ChangeRules { tenant, load, language: Some(language.name().to_owned()), ..ChangeRules::default() };
-    match gatherer.change_rules(change).await {
-        // The user has seen no file.
-        Err(AdminError::Invalid(message)) => {
-            Err(AdminError::Invalid(message.replace(&format!("{file}:1: "), "")))
-        }
-        outcome => outcome.map(|_| StatusCode::NO_CONTENT),
-    }
+    let file = UserFile {
+        tenant,
+        name: slo_file(&name),
+        subject: format!("the SLO {name:?}"),
+        content: json!({ "slos": [slo] }),
+        language: QueryLanguage::PromQl,
+        may_replace: replace,
+    };
+    save_file(&gatherer, file).await
 }
 
 pub(super) async fn delete(
     State(gatherer): State<Gatherer>,
     Item { tenant, name }: Item,
 ) -> Result<StatusCode, AdminError> {
-    let delete = vec![format!("{CONSOLE_FILE_PREFIX}{name}")];
-    gatherer.change_rules(ChangeRules { tenant, delete, ..ChangeRules::default() }).await?;
+    delete_file(&gatherer, tenant, format!("{CONSOLE_FILE_PREFIX}{name}")).await
+}
+
+pub(super) async fn delete_slo(
+    State(gatherer): State<Gatherer>,
+    Item { tenant, name }: Item,
+) -> Result<StatusCode, AdminError> {
+    delete_file(&gatherer, tenant, slo_file(&name)).await
+}
+
+fn slo_file(name: &str) -> String {
+    format!("{CONSOLE_FILE_PREFIX}slo/{name}")
+}
+
+fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), AdminError> {
+    if labels.contains_key(TENANT_LABEL) {
+        return Err(AdminError::Invalid(format!("the label {TENANT_LABEL} is reserved")));
+    }
+    Ok(())
+}
+
+async fn save_file(gatherer: &Gatherer, file: UserFile) -> Result<StatusCode, AdminError> {
+    let UserFile { tenant, name, subject, content, language, may_replace } = file;
+    // JSON is valid YAML.
+    let text = content.to_string();
+    if text.len() > RULE_BYTES_MAX {
+        return Err(AdminError::Invalid(format!("{subject} exceeds {} KiB", RULE_BYTES_MAX >> 10)));
+    }
+
+    let state = gatherer.latest_state().await?;
+    let exists = state.rule_files.contains_key(&(tenant.clone(), name.clone()));
+    let files = state.rule_files.keys();
+    let count =
+        files.filter(|(owner, file)| *owner == tenant && file.starts_with(CONSOLE_FILE_PREFIX)).count();
+    if exists && !may_replace {
+        return Err(AdminError::Conflict(format!("{subject} already exists; choose another name")));
+    }
+    if !exists && count >= RULES_MAX {
+        return Err(AdminError::Invalid(format!(
+            "a tenant can create {RULES_MAX} alerts and SLOs this way; delete one, or load a file with `otelctl rules load`"
+        )));
+    }
+    let load = [(name.clone(), text)].into();
+    let change =
+        ChangeRules { tenant, load, language: Some(language.name().to_owned()), ..ChangeRules::default() };
+    match gatherer.change_rules(change).await {
+        // The user has seen no file.
+        Err(AdminError::Invalid(message)) => {
+            Err(AdminError::Invalid(message.replace(&format!("{name}:1: "), "")))
+        }
+        outcome => outcome.map(|_| StatusCode::NO_CONTENT),
+    }
+}
+
+async fn delete_file(gatherer: &Gatherer, tenant: String, name: String) -> Result<StatusCode, AdminError> {
+    gatherer.change_rules(ChangeRules { tenant, delete: vec![name], ..ChangeRules::default() }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

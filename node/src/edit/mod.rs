@@ -1,4 +1,4 @@
-//! The changes that the users of a tenant can make with the scope `edit`: saved views, boards and alerting rules
+//! The changes that the users of a tenant can make with the scope `edit`: saved views, boards, alerting rules and SLOs
 //! (`docs/adr/0064-saved-views-and-console-alerts.md`).
 
 mod alert_rules;
@@ -10,6 +10,7 @@ use axum::routing::{get, put};
 use http::request::Parts;
 use oteld_api::rules::ALERT_RULE_PATH;
 use oteld_api::saved::{SAVED_ITEM_PATH, SAVED_PATH};
+use oteld_api::slos::SLO_PATH;
 
 use crate::admin::gather::Gatherer;
 use crate::admin::topology::AdminError;
@@ -27,14 +28,22 @@ pub(crate) fn router(gatherer: Gatherer) -> Router {
     Router::new()
         .route(SAVED_ITEM_PATH, put(saved::save).delete(saved::delete))
         .route(ALERT_RULE_PATH, put(alert_rules::save).delete(alert_rules::delete))
+        .route(SLO_PATH, put(alert_rules::save_slo).delete(alert_rules::delete_slo))
         .with_state(gatherer)
 }
 
-fn tenant_of(context: &RequestContext) -> Result<String, AdminError> {
+pub(crate) fn tenant_of(context: &RequestContext) -> Result<String, AdminError> {
     context
         .tenant()
         .map(|tenant| tenant.0.to_string())
         .map_err(|error| AdminError::Invalid(error.to_string()))
+}
+
+pub(crate) fn check_name(name: &str) -> Result<(), AdminError> {
+    if name.trim().is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        return Err(AdminError::Invalid(format!("a name must be one line of 1 to {NAME_BYTES_MAX} bytes")));
+    }
+    Ok(())
 }
 
 /// The item that a request changes.
@@ -49,11 +58,7 @@ impl<S: Sync + Send> FromRequestParts<S> for Item {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AdminError> {
         let path = Path::<String>::from_request_parts(parts, state).await;
         let Path(name) = path.map_err(|rejection| AdminError::Invalid(rejection.body_text()))?;
-        if name.trim().is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
-            return Err(AdminError::Invalid(format!(
-                "a name must be one line of 1 to {NAME_BYTES_MAX} bytes"
-            )));
-        }
+        check_name(&name)?;
         Ok(Item { tenant: tenant_of(RequestContext::of(&parts.extensions))?, name })
     }
 }

@@ -14,13 +14,17 @@ use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_rules::{Answer, Backend, Language, Query, RuleKey, Vector};
+use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Language, Query, RuleKey, Vector};
 
 use super::{Ruler, samples};
+use crate::read::api::MINUTE_NANOS;
+use crate::read::api::clues::find_anomalies;
 use crate::read::execute;
 use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
 
 const SAMPLES_PER_WRITE: usize = 5000;
+/// The same as the default of the anomaly report, so that an alert and the console agree.
+const ANOMALY_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
 
 pub(super) struct TenantBackend {
     pub ruler: Arc<Ruler>,
@@ -33,6 +37,7 @@ impl Backend for TenantBackend {
         let timeout_ms = self.ruler.data.read.limits.timeout_ms;
         let run = async {
             match query.language {
+                _ if query.text == ANOMALY_EXPRESSION => self.anomalies(query.time_ms).await,
                 Language::PromQl => self.promql(query).await,
                 Language::LogQl => self.logql(query).await.map(Answer::from),
                 Language::TraceQl => self.traceql(query).await.map(Answer::from),
@@ -114,6 +119,23 @@ impl TenantBackend {
             Some((Labels::from_iter(labels), Sample::Float(*series.samples.values().next()?)))
         };
         Ok(self.compute(move || found.value.series.into_iter().filter_map(to_sample).collect()).await)
+    }
+
+    /// Returns the score of each service that has an anomaly.
+    async fn anomalies(&self, time_ms: i64) -> Result<Answer, QueryError> {
+        let end = time_ms.max(0) as u64 * 1_000_000;
+        let window = end.saturating_sub(ANOMALY_WINDOW_NANOS)..end;
+        let report = find_anomalies(&self.ruler.data.read, &self.tenant, window).await?;
+        let mut scores = BTreeMap::new();
+        for suspect in
+            report.services.iter().filter(|of| of.evidence.iter().any(|evidence| evidence.is_anomaly))
+        {
+            // A database can have the name of a service. The score must be positive, because rules test `> 0`.
+            scores.entry(suspect.service.as_str()).or_insert(suspect.score.max(1.0));
+        }
+        let sample =
+            |(service, score): (&str, f64)| (Labels::from_iter([("service", service)]), Sample::Float(score));
+        Ok(Answer::from(Vec::from_iter(scores.into_iter().map(sample))))
     }
 
     /// Stores a remote write request. Redaction does not apply: the labels come from stored data, and must not be hashed twice.

@@ -112,12 +112,15 @@ fn alertmanagers(ruler: &Ruler) -> Value {
 
 fn group_statuses(ruler: &Ruler, tenant: &str, with_alerts: bool) -> Vec<GroupStatus> {
     let catalog = ruler.catalog();
+    let policy = catalog.policy(tenant);
+    let silenced_by = |labels: &Labels| Vec::from_iter(policy.silenced_by(labels, ruler.now_ms()).cloned());
     let statuses = catalog.of_tenant(tenant).map(|(id, group)| {
         let snapshot = ruler.states.borrow().get(id);
         let last_evaluation = snapshot.as_ref().map_or(NEVER.to_owned(), |of| timestamp(of.state.time_ms));
         let snapshot = snapshot.unwrap_or_default();
-        let status =
-            |(key, rule)| rule_status(rule, snapshot.state.rules.get(&key), &last_evaluation, with_alerts);
+        let status = |(key, rule)| {
+            rule_status(rule, snapshot.state.rules.get(&key), &last_evaluation, with_alerts, &silenced_by)
+        };
         GroupStatus {
             name: id.group.clone(),
             file: id.file.clone(),
@@ -137,6 +140,7 @@ fn rule_status(
     state: Option<&RuleState>,
     last_evaluation: &str,
     with_alerts: bool,
+    silenced_by: &dyn Fn(&Labels) -> Vec<String>,
 ) -> RuleStatus {
     let active = || state.into_iter().flat_map(RuleState::active);
     let failure = state.and_then(RuleState::failure);
@@ -150,7 +154,10 @@ fn rule_status(
         duration: seconds(rule.for_ms),
         keep_firing_for: seconds(rule.keep_firing_for_ms),
         annotations: rule.annotations.clone(),
-        alerts: active().filter(|_| with_alerts).map(alert_status).collect(),
+        alerts: active()
+            .filter(|_| with_alerts)
+            .map(|(labels, alert)| alert_status(labels, alert, silenced_by(labels)))
+            .collect(),
     });
     RuleStatus {
         kind: if alerting.is_some() { "alerting" } else { "recording" }.to_owned(),
@@ -168,7 +175,7 @@ fn rule_status(
     }
 }
 
-fn alert_status((labels, alert): (&Labels, &Alert)) -> AlertStatus {
+fn alert_status(labels: &Labels, alert: &Alert, silenced_by: Vec<String>) -> AlertStatus {
     let to_map = |pairs: &Labels| {
         BTreeMap::from_iter(pairs.iter().map(|(name, value)| (name.to_owned(), value.to_owned())))
     };
@@ -179,6 +186,7 @@ fn alert_status((labels, alert): (&Labels, &Alert)) -> AlertStatus {
         active_at: timestamp(alert.active_at_ms),
         keep_firing_since: alert.fired_at_ms.and(alert.absent_since_ms).map(timestamp),
         value: format_sample(alert.value),
+        silenced_by,
     }
 }
 

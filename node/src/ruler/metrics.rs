@@ -15,6 +15,8 @@ pub(super) struct Counters {
     pub missed_iterations: AtomicU64,
     pub sent_alerts: AtomicU64,
     pub send_failures: AtomicU64,
+    pub notifications: AtomicU64,
+    pub notification_failures: AtomicU64,
 }
 
 impl Counters {
@@ -28,14 +30,23 @@ impl Ruler {
     pub fn append_metrics(&self, metrics: &mut Vec<Metric>) {
         let counter = |name, help, count: &AtomicU64| Metric::counter(name, "", help, count.load(Relaxed));
         let gauge = |name, help, count: usize| Metric::gauge(name, "", help, count as u64);
-        let Counters { evaluations, failures, missed_iterations, sent_alerts, send_failures } =
-            &self.counters;
+        let Counters {
+            evaluations,
+            failures,
+            missed_iterations,
+            sent_alerts,
+            send_failures,
+            notifications,
+            notification_failures,
+        } = &self.counters;
         let catalog = self.catalog();
         let owned = Vec::from_iter(
             catalog.groups.keys().filter(|id| self.owns(id)).map(|id| self.states.borrow().get(id)),
         );
+        let destinations = catalog.policies.values().map(|policy| policy.routes.len()).sum();
         metrics.extend([
             gauge("oteld.rules.groups", "Rule groups that this front evaluates.", owned.len()),
+            gauge("oteld.rules.destinations", "Destinations of all tenants.", destinations),
             counter("oteld.rules.evaluations", "Evaluations of single rules.", evaluations),
             counter(
                 "oteld.rules.evaluation_failures",
@@ -53,6 +64,12 @@ impl Ruler {
                 sent_alerts,
             ),
             counter("oteld.rules.send_failures", "Failed requests to Alertmanagers.", send_failures),
+            counter("oteld.rules.notifications", "Messages that destinations accepted.", notifications),
+            counter(
+                "oteld.rules.notification_failures",
+                "Failed attempts to notify destinations.",
+                notification_failures,
+            ),
         ]);
         for state in [AlertState::Pending, AlertState::Firing] {
             let alerts = owned

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use oteld_columnar::model::Tenant;
 use oteld_env::{Backoff, Env};
 use oteld_query::promql::Labels;
-use oteld_rules::{Alert, Group, Language, Rule};
+use oteld_rules::{Alert, Group, Rule};
 use oteld_types::policy::Secret;
 use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
@@ -18,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::catalog::GroupId;
+use super::links::unless_default;
 use super::metrics::Counters;
 use super::states::Snapshot;
 use super::{Ruler, timestamp};
@@ -198,37 +198,33 @@ impl Ruler {
     }
 
     fn notification(&self, tenant: &str, rule: &Rule, labels: &Labels, alert: &Alert) -> Value {
-        let tenant = if tenant == &*Tenant::default().0 { "" } else { tenant };
-        let mut labels =
-            legacy_names(self.external.labels.iter().chain(labels.iter()).chain([(TENANT_LABEL, tenant)]));
-        labels.retain(|_, value| !value.is_empty());
         let expiry_ms = self.now_ms() + VALIDITY_INTERVALS * self.config.resend_interval.as_millis() as i64;
         let mut notification = json!({
-            "labels": labels,
+            "labels": self.outgoing_labels(tenant, labels),
             "annotations": legacy_names(alert.annotations.iter()),
             "startsAt": timestamp(alert.fired_at_ms.unwrap_or(alert.active_at_ms)),
             "endsAt": timestamp(alert.resolved_at_ms.unwrap_or(expiry_ms)),
         });
-        let page = match rule.language {
-            Language::PromQl => "metrics",
-            Language::LogQl => "logs",
-            Language::TraceQl => "traces",
-        };
-        let parameters =
-            [("q", &*rule.expression), ("tenant", tenant)].into_iter().filter(|(_, value)| !value.is_empty());
-        // Parsing fails if no external URL is configured.
-        if let Ok(url) = Url::parse_with_params(&format!("{}/ui/{page}", self.external.url), parameters) {
-            notification["generatorURL"] = url.as_str().into();
+        if let Some(url) = self.links(tenant, "").query(rule.language, &rule.expression, &[]) {
+            notification["generatorURL"] = url.into();
         }
         notification
+    }
+
+    /// Returns the labels with which an alert leaves the cluster.
+    pub(super) fn outgoing_labels(&self, tenant: &str, labels: &Labels) -> BTreeMap<String, String> {
+        let tenant = [(TENANT_LABEL, unless_default(tenant))];
+        let mut labels = legacy_names(self.external.labels.iter().chain(labels.iter()).chain(tenant));
+        labels.retain(|_, value| !value.is_empty());
+        labels
     }
 }
 
 /// Replaces the characters that Alertmanager before 0.27 rejects in names. If names repeat, the last value wins.
-fn legacy_names<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, &'a str> {
+pub(super) fn legacy_names<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
     let legacy = |name: &str| {
         let prefix = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
         prefix.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
     };
-    pairs.map(|(name, value)| (legacy(name), value)).collect()
+    pairs.map(|(name, value)| (legacy(name), value.to_owned())).collect()
 }

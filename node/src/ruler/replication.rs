@@ -1,4 +1,4 @@
-//! Copies group states between fronts. The pulls are also the probes that decide the ownership of the groups, so a
+//! Copies group states and ledgers between fronts. The pulls are also the probes that decide the ownership of the groups, so a
 //! front owns a group only after it has received the states of the fronts that may have evaluated it.
 
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::Ruler;
 use super::catalog::GroupId;
+use super::delivery::TenantLedger;
 use super::states::Snapshot;
 use crate::jobs::ownership::{Candidate, Candidates, PROBE_INTERVAL, WORKERS_MIN};
 use crate::peers::connections::Peers;
@@ -44,7 +45,11 @@ impl Ruler {
     pub(super) async fn replicate(&self, peers: &Peers) {
         let mut sources = Candidates::new();
         let mut catalog = self.catalog.subscribe();
-        while catalog.wait_for(|catalog| !catalog.groups.is_empty()).await.is_ok() {
+        while catalog
+            .wait_for(|catalog| !catalog.groups.is_empty() || catalog.has_destinations())
+            .await
+            .is_ok()
+        {
             let workers = self.catalog().groups.len().div_ceil(GROUPS_PER_WORKER).max(WORKERS_MIN);
             self.ownership
                 .refresh(&mut sources, workers, |node, source| self.pull(peers, node, source))
@@ -65,7 +70,13 @@ impl Ruler {
                 only_own: source.progress.is_complete,
             };
             let Some(reply) = source.call(client.pull_states(request)).await else { return source };
-            let PullReply { is_ready, states, next, has_more } = reply;
+            let PullReply { is_ready, states, ledgers, next, has_more } = reply;
+            for ledger in ledgers {
+                match self.env.tasks.blocking(move || rmp_serde::from_slice::<TenantLedger>(&ledger)).await {
+                    Ok(ledger) => self.merge_ledger(&ledger),
+                    Err(error) => warn!(%error, peer = node.name, "cannot decode a record of notifications"),
+                }
+            }
             let decode =
                 move || Vec::from_iter(states.iter().map(|state| rmp_serde::from_slice::<Snapshot>(state)));
             for decoded in self.env.tasks.blocking(decode).await {
@@ -93,8 +104,9 @@ impl ruler_server::Ruler for Ruler {
         let is_ready = self.local.availability() == Availability::Ready;
         let mut next = after
             .filter(|after| after.incarnation == incarnation)
-            .unwrap_or(Cursor { incarnation, sequence: 0 });
+            .unwrap_or(Cursor { incarnation, ..Cursor::default() });
         let mut changes = self.states.borrow().changes_after(next.sequence).into_iter();
+        let mut changed_ledgers = self.ledgers.borrow().changes_after(next.ledger_sequence).into_iter();
         let encode = move || {
             let mut states = Vec::new();
             let mut bytes = 0;
@@ -108,7 +120,17 @@ impl ruler_server::Ruler for Ruler {
                     states.push(encoded.into());
                 }
             }
-            PullReply { is_ready, states, next: Some(next), has_more: changes.len() > 0 }
+            let mut ledgers = Vec::new();
+            while bytes < REPLY_BYTES
+                && let Some(ledger) = changed_ledgers.next()
+            {
+                next.ledger_sequence = ledger.sequence;
+                let encoded = rmp_serde::to_vec_named(&ledger).expect("a ledger is plain data");
+                bytes += encoded.len();
+                ledgers.push(encoded.into());
+            }
+            let has_more = changes.len() + changed_ledgers.len() > 0;
+            PullReply { is_ready, states, ledgers, next: Some(next), has_more }
         };
         Ok(Response::new(self.env.tasks.blocking(encode).await))
     }

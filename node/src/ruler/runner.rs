@@ -32,10 +32,9 @@ impl Ruler {
         loop {
             let metadata = changes.borrow_and_update().clone();
             let previous = self.catalog();
-            if metadata.rule_files != previous.source {
-                let catalog = Arc::new(
-                    self.env.tasks.blocking(move || Catalog::decode(metadata.rule_files.clone())).await,
-                );
+            let changed_at = metadata.changed_at;
+            if !previous.is_of(&metadata) {
+                let catalog = Arc::new(self.env.tasks.blocking(move || Catalog::decode(&metadata)).await);
                 self.states.send_modify(|table| table.retain(&previous, self.now_ms()));
                 self.catalog.send_replace(catalog.clone());
                 tasks.retain(|id, _| catalog.groups.contains_key(id));
@@ -49,6 +48,7 @@ impl Ruler {
                     task.send_replace(group.clone());
                 }
             }
+            self.catalog_index.send_replace(changed_at);
             if changes.changed().await.is_err() {
                 return;
             }

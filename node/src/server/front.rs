@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::gather::Gatherer;
+use crate::alerting::Alerting;
 use crate::auth::AuditLog;
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
@@ -218,6 +219,10 @@ impl Front {
         }
     }
 
+    pub(super) fn alerting(&self, gatherer: &Gatherer) -> Alerting {
+        Alerting { gatherer: gatherer.clone(), ruler: self.ruler.clone() }
+    }
+
     /// Returns the revision of the tombstones that this front applies to writes.
     pub(super) fn tombstone_revision(&self) -> u64 {
         self.view.state().tombstones.version.revision
@@ -235,9 +240,9 @@ impl Front {
 
     /// Returns the routes of the query APIs, with tracing, and the MCP server that calls them.
     pub(super) fn queries(&self, gatherer: &Gatherer) -> Router {
-        let doctor = doctor::router(gatherer.clone());
+        let others = doctor::router(gatherer.clone()).merge(self.alerting(gatherer).query_router());
         let queries =
-            http::router(self.read.clone(), doctor, self.slow_log.clone(), self.receive.tenants.clone())
+            http::router(self.read.clone(), others, self.slow_log.clone(), self.receive.tenants.clone())
                 .merge(ruler::http::router(self.ruler.clone()))
                 .route_layer(axum::middleware::from_fn(traced));
         mcp::router(self.read.clone(), queries.clone()).merge(queries)

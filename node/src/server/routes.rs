@@ -9,6 +9,7 @@ use oteld_api::admin::backup::RESTORE_PATH;
 use oteld_api::admin::deletion::{DELETIONS_PATH, PREVIEW_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_api::data::{LISTENERS_PATH, Listeners, OPENAPI_PATH};
+use oteld_api::notifications::{ADMIN_DESTINATIONS_PATH, DESTINATION_PATH, TEST_DESTINATION_PATH};
 use oteld_api::openapi;
 use oteld_api::usage::{CLUSTER_USAGE_PATH, SIZE_LIMIT_PATH};
 use oteld_types::policy::Scope;
@@ -151,9 +152,11 @@ impl Node {
 
 /// Adds the APIs for the users of a tenant.
 fn tenant_routes(routes: Routes, front: &Front, gatherer: &Gatherer) -> Routes {
+    let alerting = front.alerting(gatherer);
+    let lists = edit::read_router(gatherer.clone()).merge(alerting.read_router());
     routes
-        .allow(Scope::Read, front.queries(gatherer).merge(edit::read_router(gatherer.clone())))
-        .allow(Scope::Edit, edit::router(gatherer.clone()))
+        .allow(Scope::Read, front.queries(gatherer).merge(lists))
+        .allow(Scope::Edit, edit::router(gatherer.clone()).merge(alerting.edit_router()))
 }
 
 /// Adds the admin API. Some of its routes read or write rows, and so need a front.
@@ -166,6 +169,9 @@ fn admin_routes(routes: Routes, front: Option<&Front>, gatherer: &Gatherer) -> R
             .route(RESTORE_SETTINGS_PATH, post(not_found::restore_elsewhere))
             .route(DELETIONS_PATH, any(not_found::needs_front))
             .route(PREVIEW_PATH, any(not_found::needs_front))
+            .route(ADMIN_DESTINATIONS_PATH, any(not_found::needs_front))
+            .route(DESTINATION_PATH, any(not_found::needs_front))
+            .route(TEST_DESTINATION_PATH, any(not_found::needs_front))
             .route(SIZE_LIMIT_PATH, any(not_found::needs_front));
         let usage = Router::new().route(CLUSTER_USAGE_PATH, any(not_found::needs_front));
         return routes.allow(Scope::Admin, elsewhere).allow(Scope::Monitor, usage);
@@ -173,6 +179,7 @@ fn admin_routes(routes: Routes, front: Option<&Front>, gatherer: &Gatherer) -> R
     let changes = restore::router(front.restore.clone())
         .merge(admin::backup_settings::restore_router(gatherer.clone()))
         .merge(deletion::http::router(Deletions { gatherer: gatherer.clone(), read: front.read.clone() }))
+        .merge(front.alerting(gatherer).admin_router())
         .merge(usage::router(front.size_limits(gatherer)));
     routes
         .allow(Scope::Admin, changes)

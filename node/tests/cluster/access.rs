@@ -24,14 +24,14 @@ use crate::tail::open_tail;
 const ADMIN_TOKEN: &str = "the-admin-token-of-this-test-cluster";
 
 /// The specification: the scopes that may call a route; `None` if it is public. A new route must be added here.
-fn permitted(path: &str) -> Option<&'static str> {
+fn permitted(method: &Method, path: &str) -> Option<&'static str> {
     let is_in = |list: &str, text: &str| list.split_whitespace().any(|word| word == text);
     let api = ["/api/v1/", "/prometheus/api/v1/", "/loki/api/v1/", "/jaeger/api/", "/tempo/api/"];
     let call = api.iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or(path);
     let queries = "query query_range query_exemplars format_query parse_query label labels series metadata status rules alerts \
         targets scrape_pools alertmanagers tail detected_labels detected_field detected_fields index patterns \
-        drilldown-limits services operations traces dependencies metrics logs errors anomalies rollups export saved \
-        usage doctor read search echo v2 v3";
+        drilldown-limits services operations traces dependencies metrics logs errors anomalies clues rollups export saved \
+        destinations silences slos alert-history usage doctor read search echo v2 v3";
     Some(match call {
         _ if is_in(
             "/ui /ui/ /ui/{*path} /health /healthz /ready /readyz openapi.json sign-in admin/{*path} /debug/{*path} /grpc.health.v1.Health/{*rest}",
@@ -42,7 +42,8 @@ fn permitted(path: &str) -> Option<&'static str> {
         }
         "/prometheus" | "/prometheus/" | "/jaeger" | "/jaeger/" => return None,
         _ if call.ends_with("/-/healthy") || call.ends_with("/-/ready") => return None,
-        "saved/{name}" | "alert-rules/{name}" => "edit admin",
+        "saved/{name}" | "alert-rules/{name}" | "slos/{name}" | "silences/{id}" => "edit admin",
+        "silences" if *method != Method::GET => "edit admin",
         _ if call.ends_with("/federate") => "read edit admin",
         _ if is_in(
             "/metrics admin/cluster/status admin/nodes admin/shards admin/storage admin/usage",
@@ -117,10 +118,10 @@ async fn every_route_admits_exactly_its_scopes_and_no_other_tenant() {
             assert!(*address != admin || paths.contains("/api/v1/rules"), "the admin port serves queries");
             for path in &paths {
                 // With the console, `/` redirects to it. Otherwise, `/` belongs to the fallback.
-                let scopes = permitted(if path == "/" && paths.contains("/ui") { "/ui" } else { path });
-                assert!(*address == admin || scopes != Some("admin"), "{path}");
+                let specified = if path == "/" && paths.contains("/ui") { "/ui" } else { path };
+                assert!(*address == admin || permitted(&Method::GET, specified) != Some("admin"), "{path}");
                 let is_grpc = Some(*address) == node.addresses().otlp_grpc;
-                check_route(&http, *address, is_grpc, path, scopes, &tokens).await;
+                check_route(&http, *address, is_grpc, path, specified, &tokens).await;
                 count += 1;
             }
         }
@@ -134,10 +135,11 @@ async fn check_route(
     address: SocketAddr,
     is_grpc: bool,
     path: &str,
-    scopes: Option<&str>,
+    specified_path: &str,
     tokens: &[(Scope, String)],
 ) {
     for method in [Method::GET, Method::POST, Method::OPTIONS] {
+        let scopes = permitted(&method, specified_path);
         let request = |tenant: &str| {
             let parts =
                 Vec::from_iter(path.split('/').map(|part| if part.starts_with('{') { tenant } else { part }));

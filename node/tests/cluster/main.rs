@@ -24,6 +24,7 @@ mod limits;
 mod mcp;
 mod membership;
 mod moves;
+mod notifications;
 mod objects;
 mod oidc;
 mod power;

@@ -8,6 +8,7 @@ pub mod data;
 pub mod doctor;
 pub mod export;
 pub mod import;
+pub mod notifications;
 pub mod openapi;
 pub mod profile;
 pub mod prompb;
@@ -17,6 +18,7 @@ pub mod saved;
 pub mod search;
 pub mod services;
 pub mod sign_in;
+pub mod slos;
 pub mod span_tree;
 pub mod usage;
 

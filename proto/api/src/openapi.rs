@@ -21,6 +21,7 @@ pub fn document() -> Value {
     add_data(&mut api);
     add_analysis(&mut api);
     add_console(&mut api);
+    add_alerting(&mut api);
     add_cluster(&mut api);
     add_storage(&mut api);
     add_backup(&mut api);
@@ -72,6 +73,8 @@ fn add_analysis(api: &mut Builder) {
     api.get::<analysis::Errors>(analysis::ERRORS_PATH, "Search and group errors").query::<ErrorParameters>();
     api.get::<analysis::Anomalies>(analysis::ANOMALIES_PATH, "Compare a window with a baseline")
         .query::<AnomalyParameters>();
+    api.get::<analysis::Clues>(analysis::CLUES_PATH, "Get the likely cause of a fault, with evidence")
+        .query::<analysis::ClueParameters>();
     api.get::<services::ServiceStatistics>(
         services::STATISTICS_PATH,
         "Get the rate, errors and latency of services",
@@ -99,6 +102,28 @@ fn add_console(api: &mut Builder) {
         .query::<saved::DeleteParameters>();
     api.without_content("put", rules::ALERT_RULE_PATH, "Save an alerting rule").body::<rules::AlertRule>();
     api.without_content("delete", rules::ALERT_RULE_PATH, "Delete an alerting rule");
+}
+
+fn add_alerting(api: &mut Builder) {
+    use crate::notifications::{self, DESTINATION_PATH, Destinations, SILENCES_PATH};
+    use crate::slos;
+    (api.tag, api.has_tenant) = ("rules", true);
+    api.get::<Destinations>(notifications::DESTINATIONS_PATH, "List the destinations of alerts");
+    api.get::<notifications::Silences>(SILENCES_PATH, "List silences");
+    api.post::<notifications::Silence>(SILENCES_PATH, "Create a silence")
+        .body::<notifications::CreateSilence>();
+    api.without_content("delete", notifications::SILENCE_PATH, "End a silence");
+    api.get::<notifications::AlertHistory>(notifications::ALERT_HISTORY_PATH, "List the episodes of alerts")
+        .query::<notifications::HistoryParameters>();
+    api.get::<slos::Slos>(slos::SLOS_PATH, "List SLOs");
+    api.without_content("put", slos::SLO_PATH, "Save an SLO").body::<slos::SaveSlo>();
+    api.without_content("delete", slos::SLO_PATH, "Delete an SLO");
+    api.has_tenant = false;
+    api.get::<Destinations>(notifications::ADMIN_DESTINATIONS_PATH, "List destinations with their targets");
+    api.without_content("put", DESTINATION_PATH, "Save a destination")
+        .body::<notifications::SaveDestination>();
+    api.without_content("delete", DESTINATION_PATH, "Delete a destination");
+    api.post::<ChangeResponse>(notifications::TEST_DESTINATION_PATH, "Send a test message");
 }
 
 fn add_cluster(api: &mut Builder) {

@@ -151,4 +151,7 @@ pub struct AlertStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_firing_since: Option<String>,
     pub value: String,
+    /// The ids of the active silences that select it. Not part of Prometheus' API.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silenced_by: Vec<String>,
 }

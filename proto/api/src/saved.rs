@@ -55,6 +55,9 @@ pub enum Document {
         /// The initial time range, as in the addresses of the console.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<String>,
+        /// The initially selected service; all services if absent.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        service: Option<String>,
         panels: Vec<Panel>,
     },
 }
@@ -69,6 +72,15 @@ pub struct Panel {
     pub display: PanelDisplay,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
+    /// A medium width if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub width: Option<PanelWidth>,
+    /// The name of a series without labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub legend: Option<String>,
+    /// The colour of a series without labels, as `#rrggbb`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub color: Option<String>,
     /// The view that the panel came from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
@@ -79,8 +91,17 @@ pub struct Panel {
 pub enum PanelDisplay {
     Lines,
     Bars,
+    /// The value of each series over the whole time range.
+    Number,
     /// Log lines or spans.
     List,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PanelWidth {
+    Narrow,
+    Full,
 }
 
 /// The reason why a [`Document`] cannot be saved.
@@ -95,6 +116,15 @@ pub enum DocumentError {
 }
 
 impl Document {
+    /// Returns whether it has fields or values that version 0.1.0 cannot read.
+    pub fn has_board_options(&self) -> bool {
+        let Document::Board { service, panels, .. } = self else { return false };
+        let has_options = |Panel { display, width, legend, color, .. }: &Panel| {
+            *display == PanelDisplay::Number || width.is_some() || legend.is_some() || color.is_some()
+        };
+        service.is_some() || panels.iter().any(has_options)
+    }
+
     /// Returns the JSON that the cluster stores.
     ///
     /// # Errors

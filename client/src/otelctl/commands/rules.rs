@@ -7,15 +7,18 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
+use oteld_api::notifications::{AlertEpisode, HistoryParameters};
 use oteld_api::rules::{AlertStatus, ChangeRules, GroupStatus};
 use oteld_client::{Client, ClientError};
 use oteld_rules::{Language, RuleKind};
 
 use crate::connection::read;
-use crate::options::GlobalOptions;
+use crate::options::{GlobalOptions, RangeArguments};
+use crate::output::completeness::truncated;
 use crate::output::exit::EXIT_REFUSED;
 use crate::output::print;
-use crate::output::table::table;
+use crate::output::table::{cell, table};
+use crate::output::text::whole_seconds;
 
 /// Ends cycles of symbolic links.
 const DEPTH_MAX: usize = 16;
@@ -42,6 +45,16 @@ pub(crate) enum RulesCommand {
     List,
     /// List the pending and firing alerts.
     Alerts,
+    /// List the periods in which alerts fired, by default during the last day.
+    History {
+        /// Label matchers, such as 'service_name="shop"'.
+        selector: Option<String>,
+        #[command(flatten)]
+        range: RangeArguments,
+        /// Show at most this many periods.
+        #[arg(long, default_value_t = 100)]
+        limit: usize,
+    },
     /// Delete rule files from the cluster. Their alerts expire; recorded series remain.
     Delete {
         /// File names as shown by `otelctl rules list`.
@@ -104,8 +117,11 @@ pub(crate) async fn run(
             // A node without the front role cannot tell.
             if valid.iter().any(|file| file.alerting_rules > 0)
                 && matches!(client.has_alertmanager().await, Ok(false))
+                && matches!(client.has_destination().await, Ok(false))
             {
-                eprintln!("warning: alerts are not sent anywhere; set `rules.alertmanagers` on the fronts");
+                eprintln!(
+                    "warning: alerts reach nobody; run `otelctl destinations set`, or set `rules.alertmanagers`"
+                );
             }
         }
         RulesCommand::List => {
@@ -123,6 +139,19 @@ pub(crate) async fn run(
                 eprintln!(
                     "warning: failing rules: {failing}; alerts may be outdated, see `otelctl rules list`"
                 );
+            }
+        }
+        RulesCommand::History { selector, range: RangeArguments { start, end }, limit } => {
+            let parameters = HistoryParameters {
+                selector: selector.clone(),
+                start: start.clone(),
+                end: end.clone(),
+                limit: Some(*limit),
+            };
+            let history = client.alert_history(&parameters).await?;
+            print(output, &history, || render_history(&history.episodes));
+            if history.total > history.episodes.len() {
+                eprintln!("warning: {}", truncated(*limit, "periods"));
             }
         }
         RulesCommand::Delete { names } => {
@@ -259,11 +288,30 @@ fn render_alerts(alerts: &[AlertStatus]) -> String {
         return "No alert is pending or firing.".to_owned();
     }
     let mut table = table(&["ALERT", "STATE", "ACTIVE SINCE", "VALUE", "LABELS"], &[3]);
-    for AlertStatus { labels, state, active_at, value, .. } in alerts {
-        let mut labels = labels.clone();
-        let name = labels.remove("alertname").unwrap_or_default();
-        let labels = Vec::from_iter(labels.iter().map(|(name, value)| format!("{name}={value:?}"))).join(" ");
-        table.add_row([&name, state, active_at, value, &labels]);
+    for AlertStatus { labels, state, active_at, value, silenced_by, .. } in alerts {
+        let [name, labels] = name_and_labels(labels);
+        let state = if silenced_by.is_empty() { state.clone() } else { format!("{state}, silenced") };
+        table.add_row([&name, &state, active_at, value, &labels]);
     }
     table.trim_fmt()
+}
+
+fn render_history(episodes: &[AlertEpisode]) -> String {
+    if episodes.is_empty() {
+        return "No alert fired in the time range.".to_owned();
+    }
+    let mut table = table(&["ALERT", "FIRST FIRING", "LAST FIRING", "LABELS"], &[]);
+    for AlertEpisode { labels, first_firing_at, last_firing_at, is_firing, .. } in episodes {
+        let [name, labels] = name_and_labels(labels);
+        let last = if *is_firing { "still firing".to_owned() } else { whole_seconds(last_firing_at) };
+        table.add_row([cell(&name), whole_seconds(first_firing_at), last, labels]);
+    }
+    table.trim_fmt()
+}
+
+/// Returns the name of an alert, and the text of its other labels.
+fn name_and_labels(labels: &BTreeMap<String, String>) -> [String; 2] {
+    let mut labels = labels.clone();
+    let name = labels.remove("alertname").unwrap_or_default();
+    [name, Vec::from_iter(labels.iter().map(|(name, value)| format!("{name}={value:?}"))).join(" ")]
 }

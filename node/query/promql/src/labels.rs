@@ -140,6 +140,11 @@ impl Matchers {
         })
     }
 
+    /// Returns whether labels that are not those of a stored series match, by their names as written or as translated.
+    pub fn matches_labels(&self, labels: &Labels) -> bool {
+        self.matches_either_name(labels)
+    }
+
     /// Returns the matchers with their names as written in the query.
     pub(crate) fn as_written(&self) -> &[(String, LabelPredicate)] {
         &self.verbatim.as_deref().unwrap_or(self).predicates

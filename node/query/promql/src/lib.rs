@@ -51,7 +51,7 @@ pub use cardinality::{Cardinality, CardinalitySummary};
 pub use evaluate::{Data, MatrixSeries, QueryOutput, Sample};
 pub use execution::Execution;
 pub use exemplars::{ExemplarSeries, PromExemplar, merge_exemplars};
-pub use labels::{Labels, MatchOp, Matcher};
+pub use labels::{Labels, MatchOp, Matcher, Matchers};
 pub use metadata::{Catalog, MetadataEntry, merge_catalogs};
 pub use model::census::{Census, Conclusions};
 pub use model::deltas::Totals;

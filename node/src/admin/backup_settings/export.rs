@@ -11,8 +11,8 @@ use oteld_api::admin::settings::Setting;
 use oteld_cluster::rebalance;
 use oteld_cluster::retention::CONFIRMED_TIME;
 use oteld_cluster::state::{
-    ClusterState, Limits, Policies, REPLICATION_FACTOR, Settings, TenantEntry, TenantSampling,
-    retention_setting,
+    AlertingItem, AlertingKey, AlertingKind, ClusterState, Limits, Policies, REPLICATION_FACTOR, Settings,
+    TenantEntry, TenantSampling, retention_setting,
 };
 use oteld_types::Signal;
 use oteld_types::policy::{Quota, RedactionRules, TenantPolicy};
@@ -41,6 +41,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         policies: Policies { tokens, defaults, by_tenant, hash_key },
         rule_files,
         saved_items,
+        alerting_items,
         tombstones: Tombstones { list: tombstones, version: _ },
         options,
         // The topology, which the target of a restore has of its own. `retention_seconds` is read through its accessor.
@@ -91,6 +92,12 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
     }
     for ((tenant, name), document) in saved_items.clone() {
         settings.push(Setting::SavedItem { tenant, name, document });
+    }
+    for (AlertingKey { tenant, kind, name }, AlertingItem(document)) in alerting_items.clone() {
+        settings.push(match kind {
+            AlertingKind::Destination => Setting::Destination { tenant, name, document },
+            AlertingKind::Silence => Setting::Silence { tenant, id: name, document },
+        });
     }
     for (name, value) in options.iter().filter(|(name, _)| is_portable(name)) {
         settings.push(Setting::Named { name: name.clone(), value: value.clone() });

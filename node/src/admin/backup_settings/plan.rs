@@ -13,7 +13,10 @@ use oteld_api::admin::settings::{RestoreSettings, RestoreStep, RestoredSettings,
 use oteld_api::saved::Document;
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::retention::{floor_at, retention_text};
-use oteld_cluster::state::{ClusterState, Feature, Limits, retention_setting};
+use oteld_cluster::state::{
+    AlertingItem, AlertingKey, AlertingKind, ClusterState, Feature, Limits, retention_setting,
+};
+use oteld_rules::notification;
 use oteld_types::internal_tenant::owner_of;
 use oteld_types::policy::{HashKey, RedactionRules, TenantPolicy, Token, Tokens};
 use oteld_types::rollup::Resolution;
@@ -106,12 +109,17 @@ fn rank(setting: &Setting) -> u8 {
         | Setting::Limit { .. }
         | Setting::PartialResponse { .. }
         | Setting::Named { .. } => 1,
+        // Before the destinations, which would otherwise get the silenced alerts.
+        Setting::Silence { .. } => 1,
         Setting::Sampling { .. } | Setting::TailSampled { .. } | Setting::Tombstone(_) => 2,
         // An override starts at the floor that it inherits, so it must exist before a shorter period raises that floor.
         Setting::Retention { .. } if setting.owner().is_some() => 3,
         Setting::Retention { tenant: Some(_), .. } => 4,
         Setting::Retention { tenant: None, .. } => 5,
-        Setting::SizeLimit { .. } | Setting::RuleFile { .. } | Setting::SavedItem { .. } => 6,
+        Setting::SizeLimit { .. }
+        | Setting::RuleFile { .. }
+        | Setting::SavedItem { .. }
+        | Setting::Destination { .. } => 6,
         // Last, so that no sender can write before its redaction rules and limits apply.
         Setting::Tokens(_) => 7,
     }
@@ -169,6 +177,12 @@ impl Planner<'_> {
             Setting::Tombstone(tombstone) => self.tombstone(tombstone),
             Setting::RuleFile { tenant, name, content } => self.rule_file(tenant, name, content),
             Setting::SavedItem { tenant, name, document } => self.saved_item(tenant, name, document),
+            Setting::Destination { tenant, name, document } => {
+                self.alerting_item(tenant, AlertingKind::Destination, name, document)
+            }
+            Setting::Silence { tenant, id, document } => {
+                self.alerting_item(tenant, AlertingKind::Silence, id, document)
+            }
             Setting::Named { name, value } => self.named(name, value),
             Setting::Tokens(tokens) => return self.tokens(tokens),
         };
@@ -499,6 +513,22 @@ impl Planner<'_> {
         let objection = expect.as_ref().map(|_| DIFFERS.to_owned());
         let command = Command::SetSavedItem { tenant: tenant.to_owned(), name: name.to_owned(), expect, to };
         Ok(Some(Change { command, value: None, objection }))
+    }
+
+    fn alerting_item(&self, tenant: &str, kind: AlertingKind, name: &str, json: &str) -> Decision {
+        let decoded = match kind {
+            AlertingKind::Destination => notification::Route::decode(json).map(drop),
+            AlertingKind::Silence => notification::Silence::decode(json).map(drop),
+        };
+        decoded.map_err(DropReason::corrupt)?;
+        let key = AlertingKey { tenant: tenant.to_owned(), kind, name: name.to_owned() };
+        let to = Some(AlertingItem(json.to_owned()));
+        let expect = self.target.state.alerting_items.get(&key).cloned();
+        if expect == to {
+            return Ok(None);
+        }
+        let objection = expect.as_ref().map(|_| DIFFERS.to_owned());
+        Ok(Some(Change { command: Command::SetAlertingItem { key, expect, to }, value: None, objection }))
     }
 
     fn named(&self, name: &str, value: &str) -> Decision {

@@ -60,6 +60,8 @@ fn inherit(default: &Setting, tenant: &str, target: &ClusterState) -> Option<Set
         | Setting::SizeLimit { .. }
         | Setting::Tombstone(_)
         | Setting::RuleFile { .. }
+        | Setting::Destination { .. }
+        | Setting::Silence { .. }
         | Setting::SavedItem { .. } => None,
     }
 }

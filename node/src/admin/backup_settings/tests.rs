@@ -2,7 +2,9 @@
 
 use oteld_api::admin::backup::RetentionFloor;
 use oteld_api::admin::settings::Setting;
-use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, Settings};
+use oteld_cluster::state::{
+    AlertingItem, AlertingKey, AlertingKind, ClusterState, FEATURE_LEVEL, Limits, Settings,
+};
 use oteld_types::policy::{
     Grant, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenError, TokenId,
 };
@@ -65,6 +67,16 @@ impl Cluster {
         cluster.apply(Command::SetRuleFiles { tenant: tenant(), files });
         let to = Some(r#"{"kind":"view","link":"logs"}"#.to_owned());
         cluster.apply(Command::SetSavedItem { tenant: tenant(), name: "Logs".into(), expect: None, to });
+        let destination = r#"{"id":1,"since_ms":0,"channel":{"type":"slack","url":"http://a"},"options":{}}"#;
+        let silence = r#"{"selector":"{a=\"b\"}","start_ms":0,"end_ms":1,"comment":""}"#;
+        for (kind, json) in [(AlertingKind::Destination, destination), (AlertingKind::Silence, silence)] {
+            let key = AlertingKey { tenant: tenant(), kind, name: "team".into() };
+            cluster.apply(Command::SetAlertingItem {
+                key,
+                expect: None,
+                to: Some(AlertingItem(json.into())),
+            });
+        }
         cluster.apply(Command::SetSetting { name: "future".into(), expect: None, to: Some("on".into()) });
         cluster
     }

@@ -82,6 +82,18 @@ pub enum Setting {
         name: String,
         document: String,
     },
+    /// A destination of alerts. `document` is its JSON.
+    Destination {
+        tenant: String,
+        name: String,
+        document: String,
+    },
+    /// A silence. `document` is its JSON.
+    Silence {
+        tenant: String,
+        id: String,
+        document: String,
+    },
     /// Any other cluster-wide setting.
     Named {
         name: String,
@@ -101,6 +113,8 @@ impl Setting {
             Setting::Redaction { rules, .. } => !rules.mask.is_empty(),
             // The query may quote the secret that it deletes.
             Setting::Tombstone(_) => self.is_deletion_request(),
+            // It has a password, or a URL that serves as one.
+            Setting::Destination { .. } => true,
             // A token has 256 random bits, so its hash does not reveal it.
             Setting::Tokens(_) => false,
             Setting::Limit { .. }
@@ -111,6 +125,7 @@ impl Setting {
             | Setting::SizeLimit { .. }
             | Setting::RuleFile { .. }
             | Setting::SavedItem { .. }
+            | Setting::Silence { .. }
             | Setting::Named { .. } => false,
         }
     }
@@ -143,6 +158,8 @@ impl Setting {
             | Setting::TailSampled { tenant, .. }
             | Setting::SizeLimit { tenant, .. }
             | Setting::RuleFile { tenant, .. }
+            | Setting::Destination { tenant, .. }
+            | Setting::Silence { tenant, .. }
             | Setting::SavedItem { tenant, .. } => Some(tenant),
             Setting::Tombstone(tombstone) => Some(&tombstone.deletion.tenant),
             Setting::HashKey(_) | Setting::Named { .. } | Setting::Tokens(_) => None,
@@ -175,6 +192,8 @@ impl fmt::Display for Setting {
             Setting::Tombstone(of) => write!(f, "retention rule {}", of.id),
             Setting::RuleFile { name, .. } => write!(f, "the rule file {name}"),
             Setting::SavedItem { name, .. } => write!(f, "the view or board {name:?}"),
+            Setting::Destination { name, .. } => write!(f, "the destination {name:?}"),
+            Setting::Silence { id, .. } => write!(f, "the silence {id}"),
         }?;
         match self.owner() {
             Some(tenant) => write!(f, " of tenant {tenant}"),

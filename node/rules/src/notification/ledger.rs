@@ -1,0 +1,139 @@
+//! The record of a tenant's episodes and of their deliveries. Fronts send it to each other and save it, so its serialized names
+//! must not change. All times are Unix milliseconds.
+//!
+//! Apart from expiry, a ledger only grows: an episode appears, ends, and gets later deliveries. Any
+//! copies can therefore be merged in any order, and a lost update causes a repeated message, never a missing one.
+
+use std::collections::BTreeMap;
+
+use oteld_query::promql::Labels;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// How long an episode is kept after its end, and thus how long a destination may be unreachable.
+pub const RETENTION_MS: i64 = 24 * 3_600_000;
+/// Maximum number of ended episodes. Beyond it, those that ended first are dropped.
+pub(super) const ENDED_MAX: usize = 5000;
+/// How long the health of a destination is kept after its latest attempt.
+const HEALTH_RETENTION_MS: i64 = 90 * RETENTION_MS;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Ledger {
+    pub(super) episodes: BTreeMap<EpisodeKey, Episode>,
+    /// By the id of the destination.
+    pub(super) health: BTreeMap<u64, Health>,
+}
+
+/// Identifies an episode. Every front derives the same key from the same alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EpisodeKey {
+    /// The hash of the labels.
+    pub fingerprint: u64,
+    pub started_at_ms: i64,
+}
+
+/// A period in which an alert fires.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Episode {
+    pub labels: Labels,
+    /// As they were at its end, or else at its start.
+    pub annotations: Labels,
+    pub ended_at_ms: Option<i64>,
+    /// The latest message about it that each destination has accepted, by the id of the destination.
+    pub(super) deliveries: BTreeMap<u64, Delivery>,
+}
+
+/// What a message says about an episode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Stage {
+    Firing,
+    Resolved,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Delivery {
+    /// The later delivery wins. If an outdated front announces the start again, the end is thus repeated too.
+    pub at_ms: i64,
+    pub stage: Stage,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Health {
+    pub delivered_at_ms: Option<i64>,
+    /// The time and the cause of the latest failure that differed from its predecessor.
+    pub failure: Option<(i64, String)>,
+}
+
+pub(super) fn fingerprint(labels: &Labels) -> u64 {
+    let texts = labels.iter().flat_map(|(name, value)| [name, value]);
+    texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash))
+}
+
+impl Episode {
+    pub fn name(&self) -> &str {
+        self.labels.get("alertname")
+    }
+
+    pub(super) fn record(&mut self, destination: u64, delivery: Delivery) {
+        let known = self.deliveries.entry(destination).or_insert(delivery);
+        *known = delivery.max(*known);
+    }
+
+    fn merge(&mut self, other: &Episode) {
+        if (other.ended_at_ms, &other.annotations) > (self.ended_at_ms, &self.annotations) {
+            self.ended_at_ms = other.ended_at_ms;
+            self.annotations = other.annotations.clone();
+        }
+        other.deliveries.iter().for_each(|(destination, delivery)| self.record(*destination, *delivery));
+    }
+}
+
+impl Ledger {
+    /// Adds what `other` knows, and drops what has expired at `now_ms`.
+    pub fn merge(&mut self, other: &Ledger, now_ms: i64) {
+        for (key, episode) in &other.episodes {
+            self.episodes
+                .entry(*key)
+                .and_modify(|known| known.merge(episode))
+                .or_insert_with(|| episode.clone());
+        }
+        for (destination, health) in &other.health {
+            let known = self.health.entry(*destination).or_default();
+            known.delivered_at_ms = known.delivered_at_ms.max(health.delivered_at_ms);
+            known.failure = known.failure.take().max(health.failure.clone());
+        }
+        self.expire(now_ms);
+    }
+
+    pub(super) fn expire(&mut self, now_ms: i64) {
+        let ended = self.episodes.iter().filter_map(|(key, episode)| Some((episode.ended_at_ms?, *key)));
+        let mut ended = Vec::from_iter(ended);
+        ended.sort_unstable();
+        let expired = ended.partition_point(|(ended_ms, _)| *ended_ms < now_ms - RETENTION_MS);
+        for (_, key) in &ended[..expired.max(ended.len().saturating_sub(ENDED_MAX))] {
+            self.episodes.remove(key);
+        }
+        self.health.retain(|_, Health { delivered_at_ms, failure }| {
+            let latest_ms = failure.as_ref().map(|(at_ms, _)| *at_ms).max(*delivered_at_ms);
+            latest_ms >= Some(now_ms - HEALTH_RETENTION_MS)
+        });
+    }
+
+    /// Returns the time of the latest message that a destination has accepted.
+    pub fn delivered_at_ms(&self, destination: u64) -> Option<i64> {
+        self.health.get(&destination)?.delivered_at_ms
+    }
+
+    /// Returns why the latest attempt to reach a destination failed; `None` if it succeeded.
+    pub fn failure(&self, destination: u64) -> Option<&str> {
+        let Health { delivered_at_ms, failure } = self.health.get(&destination)?;
+        failure.as_ref().filter(|(at_ms, _)| Some(*at_ms) > *delivered_at_ms).map(|(_, cause)| cause.as_str())
+    }
+
+    /// Records a failed attempt. Repeating the same failure changes nothing.
+    pub fn record_failure(&mut self, destination: u64, cause: &str, now_ms: i64) {
+        if self.failure(destination) != Some(cause) {
+            self.health.entry(destination).or_default().failure = Some((now_ms, cause.to_owned()));
+        }
+    }
+}

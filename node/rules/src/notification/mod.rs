@@ -1,0 +1,17 @@
+//! Decides what the destinations of a tenant are told about its alerts (`docs/adr/0089-notifications.md`).
+//!
+//! The [`Policy`] has the tenant's destinations and silences. Its [`Ledger`] records the episodes of its alerts, and which
+//! destination has received their start and their end. The difference between the two is the next [`Message`].
+
+mod policy;
+mod ledger;
+mod observe;
+mod message;
+
+pub use ledger::{Episode, EpisodeKey, Ledger, RETENTION_MS, Stage};
+pub use message::{Entry, Message};
+pub use observe::{Observer, RuleOutcome};
+pub use policy::{AlertSelector, Destination, Policy, Route, Silence};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,178 @@
+//! Opens and ends the episodes of a ledger according to the states of the rules. All times are Unix milliseconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use oteld_query::promql::Labels;
+
+use super::ledger::{Episode, EpisodeKey, Ledger, fingerprint};
+use super::policy::Policy;
+use crate::state::{Alert, AlertState, RuleState};
+
+/// Maximum number of open episodes per alert name. Further alerts wait until one ends.
+pub(super) const OPEN_PER_NAME_MAX: usize = 1000;
+
+/// An alert that disappears without a resolution ends after this many evaluation intervals. Its rule may be moving to another
+/// file, or its senders may be catching up after a restart of the cluster.
+const GRACE_INTERVALS: i64 = 2;
+
+/// An alerting rule and its latest evaluation.
+#[derive(Clone, Copy, Debug)]
+pub struct RuleOutcome<'a> {
+    pub name: &'a str,
+    pub interval_ms: i64,
+    /// `None` if no front has evaluated it.
+    pub state: Option<&'a RuleState>,
+}
+
+impl RuleOutcome<'_> {
+    /// Returns whether the rule's alerts are the result of a complete evaluation at `time_ms` or later.
+    fn is_conclusive_since(&self, time_ms: i64) -> bool {
+        self.state.is_some_and(|state| {
+            state.error.is_none() && state.outage_ms.is_none() && state.advanced_at_ms >= Some(time_ms)
+        })
+    }
+}
+
+/// What the front that sends a tenant's messages remembers between its observations.
+#[derive(Debug)]
+pub struct Observer {
+    /// Stands for the interval of a deleted rule.
+    default_interval_ms: i64,
+    /// The time since which the alert of an open episode has been missing.
+    missing_since_ms: BTreeMap<EpisodeKey, i64>,
+}
+
+impl Observer {
+    pub fn new(default_interval_ms: i64) -> Self {
+        Observer { default_interval_ms, missing_since_ms: BTreeMap::new() }
+    }
+
+    /// Brings `ledger` up to date with all alerting rules of the tenant. Their states may be older than the ledger.
+    pub fn observe(&mut self, ledger: &mut Ledger, rules: &[RuleOutcome<'_>], policy: &Policy, now_ms: i64) {
+        // If two rules produce the same alert, the firing one wins.
+        let mut alerts = BTreeMap::<&Labels, (&Alert, Option<i64>)>::new();
+        for state in rules.iter().filter_map(|rule| rule.state) {
+            for (labels, alert) in &state.alerts {
+                if alerts.get(labels).is_none_or(|(other, _)| other.state() < alert.state()) {
+                    alerts.insert(labels, (alert, state.advanced_at_ms));
+                }
+            }
+        }
+
+        for (labels, (alert, _)) in &alerts {
+            ledger.resolve(labels, alert, policy);
+        }
+        let active = alerts.iter().filter(|(_, (alert, _))| alert.state() != AlertState::Inactive);
+        self.end_missing(ledger, &active.map(|(labels, _)| *labels).collect(), rules, now_ms);
+
+        let mut open_counts = ledger.open_counts();
+        for (labels, (alert, evaluated_at_ms)) in alerts {
+            let count = open_counts.entry(labels.get("alertname").to_owned()).or_default();
+            if alert.state() == AlertState::Firing
+                && *count < OPEN_PER_NAME_MAX
+                && policy.wants(labels, now_ms)
+            {
+                *count += usize::from(ledger.open(labels, alert, evaluated_at_ms));
+            }
+        }
+        ledger.expire(now_ms);
+    }
+
+    fn end_missing(
+        &mut self,
+        ledger: &mut Ledger,
+        active: &BTreeSet<&Labels>,
+        rules: &[RuleOutcome<'_>],
+        now_ms: i64,
+    ) {
+        let previous = std::mem::take(&mut self.missing_since_ms);
+        for (key, episode) in &mut ledger.episodes {
+            if episode.ended_at_ms.is_some() || active.contains(&episode.labels) {
+                continue;
+            }
+            let own_rules = Vec::from_iter(rules.iter().filter(|rule| rule.name == episode.name()));
+            if !own_rules.iter().all(|rule| rule.is_conclusive_since(key.started_at_ms)) {
+                continue;
+            }
+            let interval_ms = own_rules.iter().map(|rule| rule.interval_ms).max();
+            let since_ms = previous.get(key).copied().unwrap_or(now_ms);
+            if now_ms - since_ms >= GRACE_INTERVALS * interval_ms.unwrap_or(self.default_interval_ms) {
+                episode.ended_at_ms = Some(now_ms.max(key.started_at_ms + 1));
+            } else {
+                self.missing_since_ms.insert(*key, since_ms);
+            }
+        }
+    }
+}
+
+fn keys_of(labels: &Labels) -> RangeInclusive<EpisodeKey> {
+    let fingerprint = fingerprint(labels);
+    EpisodeKey { fingerprint, started_at_ms: i64::MIN }..=EpisodeKey { fingerprint, started_at_ms: i64::MAX }
+}
+
+impl Ledger {
+    /// Opens an episode for a firing alert, unless it has one. Returns whether it did.
+    fn open(&mut self, labels: &Labels, alert: &Alert, evaluated_at_ms: Option<i64>) -> bool {
+        let ends =
+            self.episodes.range(keys_of(labels)).map(|(_, episode)| episode.ended_at_ms.unwrap_or(i64::MAX));
+        let last_end_ms = ends.max();
+        // An evaluation that precedes the end is outdated.
+        let Some(started_at_ms) =
+            alert.fired_at_ms.max(last_end_ms).filter(|_| last_end_ms < evaluated_at_ms)
+        else {
+            return false;
+        };
+        self.insert(labels, alert, started_at_ms);
+        true
+    }
+
+    /// Ends the episodes of an alert if it is resolved. If it has none, it fired while no front was observing.
+    fn resolve(&mut self, labels: &Labels, alert: &Alert, policy: &Policy) {
+        let (Some(fired_at_ms), Some(resolved_at_ms)) = (alert.fired_at_ms, alert.resolved_at_ms) else {
+            return;
+        };
+        let mut is_known = false;
+        for (key, episode) in self.episodes.range_mut(keys_of(labels)) {
+            if episode.ended_at_ms.is_none() && key.started_at_ms < resolved_at_ms {
+                episode.ended_at_ms = Some(resolved_at_ms);
+                episode.annotations = alert.annotations.clone();
+            }
+            is_known |= episode.ended_at_ms.is_none_or(|ended_at_ms| ended_at_ms > fired_at_ms);
+        }
+        if !is_known && policy.wants(labels, resolved_at_ms) {
+            self.insert(labels, alert, fired_at_ms);
+        }
+    }
+
+    fn insert(&mut self, labels: &Labels, alert: &Alert, started_at_ms: i64) {
+        let episode = Episode {
+            labels: labels.clone(),
+            annotations: alert.annotations.clone(),
+            ended_at_ms: alert.resolved_at_ms,
+            deliveries: BTreeMap::new(),
+        };
+        self.episodes
+            .entry(EpisodeKey { fingerprint: fingerprint(labels), started_at_ms })
+            .or_insert(episode);
+    }
+
+    fn open_counts(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for episode in self.episodes.values().filter(|episode| episode.ended_at_ms.is_none()) {
+            *counts.entry(episode.name().to_owned()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Returns a warning for each limit that may keep an alert from being announced.
+    pub fn warnings(&self) -> Vec<String> {
+        let full = self.open_counts().into_iter().filter(|(_, count)| *count >= OPEN_PER_NAME_MAX);
+        let warning = |(name, _)| {
+            format!(
+                "only {OPEN_PER_NAME_MAX} alerts named {name:?} are announced at a time; aggregate their expression"
+            )
+        };
+        full.map(warning).collect()
+    }
+}

@@ -1,0 +1,322 @@
+//! Tests of the ledger: examples, and a model of fronts that crash while receivers fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oteld_api::notifications::DeliveryOptions;
+use oteld_query::promql::Labels;
+use proptest::prelude::*;
+
+use super::ledger::ENDED_MAX;
+use super::observe::OPEN_PER_NAME_MAX;
+use super::*;
+use crate::group::Rule;
+use crate::state::{Alert, RuleState};
+
+const TICK_MS: i64 = 60_000;
+
+fn labels(host: usize) -> Labels {
+    Labels::from_iter([("alertname", "Down".to_owned()), ("host", host.to_string())])
+}
+
+fn host_of(entry: &Entry) -> usize {
+    entry.episode.labels.get("host").parse().unwrap()
+}
+
+fn route(since_ms: i64, options: DeliveryOptions) -> Route {
+    let channel = serde_json::from_str(r#"{"type": "slack", "url": "http://127.0.0.1"}"#).unwrap();
+    Route::new(Destination { id: 7, since_ms, channel, options }).unwrap()
+}
+
+/// A tenant with one rule and one destination.
+struct Tenant {
+    now_ms: i64,
+    rule: Rule,
+    state: RuleState,
+    policy: Policy,
+}
+
+struct Front {
+    ledger: Ledger,
+    observer: Observer,
+}
+
+impl Front {
+    fn new(ledger: Ledger) -> Self {
+        Front { ledger, observer: Observer::new(TICK_MS) }
+    }
+
+    fn due(&mut self, tenant: &Tenant, state: Option<&RuleState>) -> Option<Message> {
+        let rules = [RuleOutcome { name: "Down", interval_ms: TICK_MS, state }];
+        self.observer.observe(&mut self.ledger, &rules, &tenant.policy, tenant.now_ms);
+        self.ledger.due(&tenant.policy.routes["team"], &tenant.policy, tenant.now_ms).pop()
+    }
+
+    /// Evaluates the rule and delivers the message. Returns its entries, such as `+1 -2` if host 1 fires and 2 has resolved.
+    fn tick(&mut self, tenant: &mut Tenant, down: &[usize]) -> String {
+        tenant.evaluate(down.iter().copied());
+        let Some(message) = self.due(tenant, Some(&tenant.state)) else { return String::new() };
+        self.ledger.record_delivery(&message, tenant.now_ms);
+        let sign = |entry: &Entry| if entry.stage == Stage::Firing { '+' } else { '-' };
+        Vec::from_iter(message.entries.iter().map(|entry| format!("{}{}", sign(entry), host_of(entry))))
+            .join(" ")
+    }
+}
+
+impl Tenant {
+    fn new(options: DeliveryOptions) -> Self {
+        let file = crate::parse("groups: [{name: g, rules: [{alert: Down, expr: down}]}]", None).unwrap();
+        let policy = Policy { routes: [("team".to_owned(), route(0, options))].into(), ..Policy::default() };
+        Tenant { now_ms: 0, rule: file.groups[0].rules[0].clone(), state: RuleState::default(), policy }
+    }
+
+    fn evaluate(&mut self, down: impl IntoIterator<Item = usize>) {
+        self.now_ms += TICK_MS;
+        let alert = Alert::pending(Labels::default(), 1.0, self.now_ms);
+        let current = down.into_iter().map(|host| (labels(host), alert.clone())).collect();
+        self.state.advance(&self.rule, current, self.now_ms);
+    }
+
+    /// Silences the alerts of `selector` for the next evaluations.
+    fn silence(&mut self, selector: &str, ticks: i64) {
+        let end_ms = self.now_ms + ticks * TICK_MS + 1;
+        let silence =
+            Silence { selector: selector.into(), start_ms: self.now_ms, end_ms, comment: String::new() };
+        self.policy
+            .silences
+            .insert(self.now_ms.to_string(), (silence, AlertSelector::parse(selector).unwrap()));
+    }
+}
+
+fn start(options: DeliveryOptions) -> (Front, Tenant) {
+    (Front::new(Ledger::default()), Tenant::new(options))
+}
+
+#[test]
+fn messages_follow_changes_and_the_two_intervals() {
+    let options =
+        DeliveryOptions { group_interval: "2m".into(), repeat_interval: "3m".into(), ..Default::default() };
+    let (mut front, mut tenant) = start(options);
+    let down: [&[usize]; 12] =
+        [&[], &[1], &[1, 2], &[1, 2], &[1, 2], &[1, 2], &[1, 2], &[2], &[2], &[], &[], &[]];
+    let messages = down.map(|down| front.tick(&mut tenant, down));
+    assert_eq!(messages, ["", "+1", "", "+1 +2", "", "", "+1 +2", "", "-1 +2", "", "-2", ""]);
+}
+
+#[test]
+fn a_destination_gets_only_what_its_options_select() {
+    let options =
+        DeliveryOptions { selector: r#"host!="1""#.into(), send_resolved: false, ..Default::default() };
+    let (mut front, mut tenant) = start(options);
+    let down: [&[usize]; 3] = [&[1], &[1, 2], &[]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "+2", ""]);
+}
+
+#[test]
+fn a_silence_hides_starts_but_not_the_end_of_announced_alerts() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    assert_eq!(front.tick(&mut tenant, &[1]), "+1");
+    tenant.silence(r#"{host=~"[123]"}"#, 3);
+    let down: [&[usize]; 5] = [&[1, 2, 3], &[3], &[3, 4], &[3, 4], &[3, 4]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "-1", "+4", "+3 +4", ""]);
+}
+
+#[test]
+fn a_new_destination_gets_firing_alerts_but_no_past_ones() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    front.tick(&mut tenant, &[1, 2]);
+    front.tick(&mut tenant, &[2]);
+    let mut other = route(tenant.now_ms + 1, DeliveryOptions::default());
+    other.destination.id += 1;
+    tenant.policy.routes.insert("team".into(), other);
+    assert_eq!(front.tick(&mut tenant, &[2]), "+2");
+}
+
+#[test]
+fn a_missing_alert_ends_only_after_complete_evaluations_without_it() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    front.tick(&mut tenant, &[1]);
+    front.tick(&mut tenant, &[1, 2]);
+    // The cluster restarts, and storage returns late.
+    tenant.state = RuleState::default();
+    tenant.state.error = Some("no quorum".into());
+    for state in [None, Some(tenant.state.clone())].iter().cycle().take(20) {
+        tenant.now_ms += TICK_MS;
+        assert_eq!(front.due(&tenant, state.as_ref()), None);
+    }
+    tenant.state.error = None;
+    let down: [&[usize]; 3] = [&[], &[2], &[2]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "", "-1 +2"]);
+
+    // The rule is deleted.
+    for ticks in 0..3 {
+        assert_eq!(
+            front.ledger.undelivered(&tenant.policy.routes["team"], &tenant.policy, tenant.now_ms),
+            0,
+            "{ticks}"
+        );
+        tenant.now_ms += TICK_MS;
+        front.observer.observe(&mut front.ledger, &[], &tenant.policy, tenant.now_ms);
+    }
+    assert_eq!(front.due(&tenant, None).unwrap().entries[0].stage, Stage::Resolved);
+}
+
+#[test]
+fn the_ledger_is_bounded_and_warns_of_unannounced_alerts() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    for round in 0..4 {
+        tenant.evaluate(round * 2000..(round + 1) * 2000);
+        front.due(&tenant, Some(&tenant.state));
+    }
+    assert_eq!(front.ledger.episodes.len(), OPEN_PER_NAME_MAX + ENDED_MAX);
+    assert!(front.ledger.warnings()[0].contains("Down"));
+    front.tick(&mut tenant, &[]);
+    front.ledger.merge(&Ledger::default(), tenant.now_ms + RETENTION_MS + 1);
+    assert!(front.ledger.episodes.is_empty());
+}
+
+#[test]
+fn invalid_options_are_rejected() {
+    for selector in ["{a=}", "up{a=\"b\"}", "{a=\"b\"} or {c=\"d\"}", "{a=\"b\"}[5m]", "{a=~\"(\"}"] {
+        assert!(AlertSelector::parse(selector).is_err(), "{selector}");
+    }
+    assert!(["", "{}"].iter().all(|text| AlertSelector::parse(text).unwrap().is_empty()));
+    let mut destination = route(0, DeliveryOptions::default()).destination;
+    for repeat_interval in ["0s", "soon", "30s"] {
+        destination.options.repeat_interval = repeat_interval.into();
+        assert!(Route::new(destination.clone()).is_err(), "{repeat_interval}");
+    }
+}
+
+/// The fate of a message.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Attempt {
+    Accepted,
+    Refused,
+    /// The receiver has it, but the front does not learn that.
+    ReplyLost,
+    /// The same, and the front restarts from its saved ledger.
+    Crashed,
+}
+
+/// One evaluation interval of a cluster with two fronts.
+#[derive(Clone, Debug)]
+struct Step {
+    down: BTreeSet<usize>,
+    /// The front that evaluates the rule and sends. It may lack the other front's ledger.
+    owner: usize,
+    /// Whether the other front believes to be the owner too, with the state of the previous evaluation.
+    has_rival: bool,
+    replicates: bool,
+    attempt: Attempt,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let attempt =
+        prop::sample::select(vec![Attempt::Accepted, Attempt::Refused, Attempt::ReplyLost, Attempt::Crashed]);
+    (prop::collection::btree_set(0..3_usize, 0..3), 0..2_usize, any::<[bool; 2]>(), attempt).prop_map(
+        |(down, owner, [has_rival, replicates], attempt)| Step {
+            down,
+            owner,
+            has_rival,
+            replicates,
+            attempt,
+        },
+    )
+}
+
+/// Runs `steps`, and then lets the cluster recover with no alert. Returns the messages that the receiver got.
+fn simulate(steps: &[Step]) -> Vec<Message> {
+    let mut tenant = Tenant::new(DeliveryOptions::default());
+    let mut fronts = [(); 2].map(|()| Front::new(Ledger::default()));
+    let mut received = Vec::new();
+    let calm =
+        Step { down: [].into(), owner: 0, has_rival: false, replicates: true, attempt: Attempt::Accepted };
+    for step in steps.iter().chain([&calm; 8]) {
+        let outdated = tenant.state.clone();
+        tenant.evaluate(step.down.iter().copied());
+        let rival = step.has_rival.then_some((1 - step.owner, &outdated));
+        for (index, state) in [(step.owner, &tenant.state)].into_iter().chain(rival) {
+            let front = &mut fronts[index];
+            let Some(message) = front.due(&tenant, Some(state)) else { continue };
+            match step.attempt {
+                Attempt::Accepted => front.ledger.record_delivery(&message, tenant.now_ms),
+                Attempt::Refused | Attempt::ReplyLost => {
+                    front.ledger.record_failure(7, "timeout", tenant.now_ms)
+                }
+                Attempt::Crashed => *front = Front::new(front.ledger.clone()),
+            }
+            received.extend((step.attempt != Attempt::Refused).then_some(message));
+        }
+        if step.replicates {
+            let [a, b] = fronts.each_ref().map(|front| front.ledger.clone());
+            fronts[0].ledger.merge(&b, tenant.now_ms);
+            fronts[1].ledger.merge(&a, tenant.now_ms);
+            assert_eq!(fronts[0].ledger, fronts[1].ledger, "merging is commutative");
+        }
+    }
+    received
+}
+
+/// Returns whether `host` is down at the evaluation at `time_ms`.
+fn is_down(steps: &[Step], host: usize, time_ms: i64) -> bool {
+    let index = usize::try_from(time_ms / TICK_MS - 1).ok();
+    index.and_then(|index| steps.get(index)).is_some_and(|step| step.down.contains(&host))
+}
+
+proptest! {
+    #[test]
+    fn every_outage_is_announced_and_resolved_despite_faults(steps in prop::collection::vec(step(), 0..30)) {
+        let mut stages = BTreeMap::<(usize, i64), Vec<Stage>>::new();
+        let mut ends = BTreeMap::new();
+        let mut contents = BTreeMap::new();
+        for message in simulate(&steps) {
+            let content = Vec::from_iter(message.entries.iter().map(|entry| (entry.key, entry.stage)));
+            prop_assert_eq!(*contents.entry(content).or_insert(message.id), message.id, "a duplicate has the same id");
+            for entry in &message.entries {
+                let episode = (host_of(entry), entry.key.started_at_ms);
+                stages.entry(episode).or_default().push(entry.stage);
+                // An outdated front may not know the end yet.
+                let end = ends.entry(episode).or_insert(None);
+                *end = entry.episode.ended_at_ms.max(*end);
+            }
+        }
+        prop_assert_eq!(BTreeSet::from_iter(contents.values()).len(), contents.len(), "other messages have other ids");
+        for ((host, started_ms), stages) in &stages {
+            prop_assert!(is_down(&steps, *host, *started_ms), "no false alarm");
+            prop_assert!(stages[0] == Stage::Firing && stages.contains(&Stage::Resolved), "{:?}", stages);
+            let is_ordered = steps.iter().all(|step| step.replicates && !step.has_rival);
+            prop_assert!(!is_ordered || stages.is_sorted(), "{:?}", stages);
+        }
+        for (time_ms, step) in (1..).map(|tick| tick * TICK_MS).zip(&steps) {
+            for host in &step.down {
+                let covers = |((of, started_ms), ended_ms): (&(usize, i64), &Option<i64>)| {
+                    of == host && *started_ms <= time_ms && Some(time_ms) < *ended_ms
+                };
+                prop_assert!(ends.iter().any(covers), "host {} at {}", host, time_ms);
+            }
+        }
+    }
+
+    #[test]
+    fn without_faults_each_change_is_news_exactly_once(mut steps in prop::collection::vec(step(), 0..30)) {
+        for step in &mut steps {
+            (step.has_rival, step.replicates, step.attempt) = (false, true, Attempt::Accepted);
+        }
+        let entries = simulate(&steps).into_iter().flat_map(|message| message.entries).filter(|entry| entry.is_new);
+        let mut news = Vec::from_iter(entries.map(|entry| {
+            (entry.episode.ended_at_ms.unwrap_or(entry.key.started_at_ms), host_of(&entry), entry.stage)
+        }));
+        news.sort();
+        let mut expected = Vec::new();
+        for time_ms in (1..=31).map(|tick| tick * TICK_MS) {
+            for host in 0..3 {
+                match [time_ms - TICK_MS, time_ms].map(|time_ms| is_down(&steps, host, time_ms)) {
+                    [false, true] => expected.push((time_ms, host, Stage::Firing)),
+                    [true, false] => expected.push((time_ms, host, Stage::Resolved)),
+                    _ => {}
+                }
+            }
+        }
+        prop_assert_eq!(news, expected);
+    }
+}

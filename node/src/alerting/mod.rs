@@ -1,0 +1,95 @@
+//! The HTTP APIs of destinations, silences, SLOs and the history of alerts. `oteld_api` defines their types.
+
+mod destinations;
+mod silences;
+mod slos;
+mod history;
+
+use std::sync::Arc;
+
+use axum::routing::{delete, get, post, put};
+use axum::{Extension, Router};
+use oteld_api::notifications::{
+    ADMIN_DESTINATIONS_PATH, ALERT_HISTORY_PATH, DESTINATION_PATH, DESTINATIONS_PATH, SILENCE_PATH,
+    SILENCES_PATH, TEST_DESTINATION_PATH,
+};
+use oteld_api::slos::SLOS_PATH;
+use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::handle::ProposeError;
+use oteld_cluster::state::{AlertingItem, AlertingKey, ClusterState};
+use serde::Serialize;
+
+use crate::admin::gather::Gatherer;
+use crate::admin::topology::AdminError;
+use crate::read::leaf_client::ReadState;
+use crate::ruler::{Catalog, Ruler};
+
+/// The state of the handlers.
+#[derive(Clone)]
+pub(crate) struct Alerting {
+    pub gatherer: Gatherer,
+    pub ruler: Arc<Ruler>,
+}
+
+impl Alerting {
+    /// Returns the routes for the scope `read` that run no query.
+    pub(crate) fn read_router(&self) -> Router {
+        Router::new()
+            .route(DESTINATIONS_PATH, get(destinations::list_for_users))
+            .route(SILENCES_PATH, get(silences::list))
+            .route(SLOS_PATH, get(slos::list))
+            .with_state(self.clone())
+    }
+
+    /// Returns the routes for the scope `read` to which the limits of queries apply.
+    pub(crate) fn query_router(&self) -> Router<ReadState> {
+        Router::new().route(ALERT_HISTORY_PATH, get(history::list)).layer(Extension(self.ruler.clone()))
+    }
+
+    pub(crate) fn edit_router(&self) -> Router {
+        Router::new()
+            .route(SILENCES_PATH, post(silences::create))
+            .route(SILENCE_PATH, delete(silences::end))
+            .with_state(self.clone())
+    }
+
+    pub(crate) fn admin_router(&self) -> Router {
+        Router::new()
+            .route(ADMIN_DESTINATIONS_PATH, get(destinations::list))
+            .route(DESTINATION_PATH, put(destinations::save).delete(destinations::delete))
+            .route(TEST_DESTINATION_PATH, post(destinations::test))
+            .with_state(self.clone())
+    }
+
+    /// Returns the catalog with all changes that this node has acknowledged.
+    async fn catalog(&self) -> Arc<Catalog> {
+        self.ruler.catalog_at(self.gatherer.meta.state().changed_at).await
+    }
+
+    /// Replaces the item that `state` has under `key`, unless it has changed since. `None` deletes it.
+    async fn replace(
+        &self,
+        state: &ClusterState,
+        key: AlertingKey,
+        to: Option<AlertingItem>,
+    ) -> Result<(), AdminError> {
+        let expect = state.alerting_items.get(&key).cloned();
+        match self.gatherer.meta.propose(Command::SetAlertingItem { key, expect, to }).await {
+            Err(ProposeError::Rejected(invalid @ Rejected::Invalid(..))) => {
+                return Err(AdminError::Invalid(invalid.to_string()));
+            }
+            outcome => outcome?,
+        };
+        // The change is committed. Reading only updates this node's copy sooner.
+        _ = self.gatherer.latest_state().await;
+        Ok(())
+    }
+}
+
+fn encode(item: &impl Serialize) -> AlertingItem {
+    AlertingItem(serde_json::to_string(item).expect("an item is plain data"))
+}
+
+fn invalid(error: impl ToString) -> AdminError {
+    AdminError::Invalid(error.to_string())
+}

@@ -1,0 +1,122 @@
+"""Sends notifications to a real SMTP server, aiosmtpd, with each kind of encryption and during its outage.
+
+    check_email.py DIRECTORY_OF_BINARIES
+"""
+
+import email
+import email.policy
+import logging
+import os
+import pathlib
+import ssl
+import subprocess
+import sys
+import tempfile
+
+from aiosmtpd.controller import Controller
+from aiosmtpd.smtp import AuthResult
+from oteld import Oteld, Queries, free_ports  # node/tests/clients
+
+PASSWORD = "the-password-of-the-mail-server"
+# The name is not ASCII, and the summary has a line that would end the message if it were sent as it is.
+RULES = """groups:
+- name: mail
+  interval: 1s
+  rules:
+  - {alert: Größe, expr: vector(1), annotations: {summary: "."}}
+"""
+
+
+class Mailbox:
+    """An SMTP server on a fixed port, which can stop and start again."""
+
+    def __init__(self, port, **options):
+        self.port, self.options, self.messages = port, options, []
+
+    def start(self):
+        self.controller = Controller(self, "127.0.0.1", self.port, authenticator=authenticate, **self.options)
+        self.controller.start()
+
+    async def handle_DATA(self, _server, _session, envelope):
+        self.messages.append((envelope.rcpt_tos, email.message_from_bytes(envelope.content, policy=email.policy.default)))
+        return "250 OK"
+
+    def subjects(self):
+        return [message["Subject"] for _, message in self.messages]
+
+
+def authenticate(_server, _session, _envelope, _mechanism, credentials):
+    return AuthResult(success=credentials.password == PASSWORD.encode(), handled=False)
+
+
+def check(binaries, work):
+    query, node_port, *smtp_ports = free_ports(5)
+
+    def otelctl(*arguments, status=0):
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("OTELCTL_")}
+        command = [binaries / "otelctl", "--endpoint", f"127.0.0.1:{query}", *map(str, arguments)]
+        result = subprocess.run(command, capture_output=True, text=True, env=environment)
+        output = result.stdout + result.stderr
+        assert result.returncode == status and PASSWORD not in output, output
+        return output
+
+    def set_destination(name, mailbox, security, host="localhost", password=PASSWORD):
+        otelctl("destinations", "set", name, "--email", "Team <a@example.org>", "--email", "b@example.org",
+                "--from", "oteld@example.org", "--smtp-host", host, "--smtp-port", mailbox.port, "--smtp-security", security,
+                "--smtp-username", "oteld", "--smtp-password", password, "--group-interval", "1s")
+
+    secrets = work / "secrets"
+    otelctl("cert", "init", "--secrets", secrets)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(secrets / "localhost/tls.crt", secrets / "localhost/tls.key")
+    mailboxes = {
+        "starttls": Mailbox(smtp_ports[0], tls_context=tls, require_starttls=True, auth_required=True),
+        "tls": Mailbox(smtp_ports[1], ssl_context=tls, auth_require_tls=False),
+        "none": Mailbox(smtp_ports[2], auth_require_tls=False),
+    }
+    settings = [f"node.data_dir={work / 'data'}", "meta.replication_factor=1", "rules.interval=1s", "listen.otlp_grpc=",
+                "listen.otlp_http=", f"listen.query=127.0.0.1:{query}", f"listen.node=127.0.0.1:{node_port}",
+                f"rules.destination_ca_file={secrets / 'ca.crt'}"]
+    node = Oteld(binaries / "oteld", work / "oteld.log")
+    node.start(["run", *(f"--set={setting}" for setting in settings)])
+    try:
+        node.wait("it is ready", lambda: Queries(f"127.0.0.1:{query}").text("/readyz"))
+        for security, mailbox in mailboxes.items():
+            mailbox.start()
+            set_destination(security, mailbox, security)
+            otelctl("destinations", "test", security)
+            assert mailbox.messages[0][0] == ["a@example.org", "b@example.org"], mailbox.messages
+
+        for mailbox, security, options, expected in [
+            (mailboxes["starttls"], "starttls", {"password": "not-the-password"}, "535"),
+            (mailboxes["none"], "starttls", {}, "STARTTLS"),
+            (mailboxes["starttls"], "none", {}, "cannot send"),
+        ]:
+            set_destination("wrong", mailbox, security, **options)
+            assert expected in (output := otelctl("destinations", "test", "wrong", status=1)), output
+        otelctl("destinations", "delete", "wrong")
+
+        mailboxes["starttls"].controller.stop()
+        (work / "mail.yaml").write_text(RULES, encoding="utf-8")
+        otelctl("rules", "load", work / "mail.yaml")
+        node.wait("the outage shows", lambda: "starttls: " in otelctl("destinations"))
+        otelctl("rules", "delete", "mail.yaml")
+        node.wait("the alert resolves", lambda: len(mailboxes["tls"].messages) >= 3)
+        mailboxes["starttls"].start()
+        for mailbox in mailboxes.values():
+            node.wait("all messages arrive", lambda: len(mailbox.messages) >= 3)
+            assert mailbox.subjects() == ["[FIRING:1] TestNotification", "[FIRING:1] Größe", "[RESOLVED] Größe"], mailbox.subjects()
+            assert len({message["Message-ID"] for _, message in mailbox.messages}) == 3
+            lines = mailbox.messages[1][1].get_content().splitlines()
+            assert "." in lines and f"Alerts: http://127.0.0.1:{query}/ui/alerts?alertname=Gr%C3%B6%C3%9Fe" in lines, lines
+        assert PASSWORD not in node.output()
+    finally:
+        node.kill()
+    print("ok: email")
+
+
+if __name__ == "__main__":
+    # aiosmtpd warns of its own deprecated attribute at each sign-in.
+    logging.getLogger("mail.log").setLevel(logging.ERROR)
+    with tempfile.TemporaryDirectory() as directory:
+        check(pathlib.Path(sys.argv[1]), pathlib.Path(directory))
