@@ -1,5 +1,6 @@
 """Checks that an API server and oteld accept the chart's output, and that the chart rejects harmful values."""
 
+import base64
 import json
 import os
 import re
@@ -7,6 +8,7 @@ import shlex
 import tempfile
 from pathlib import Path
 
+import alertmanager
 import api_server
 from api_server import get
 from harness import ROOT, Servers, expect_failure, run, step
@@ -18,7 +20,8 @@ VALIDATE = "kubectl create --dry-run=server --validate=strict --warnings-as-erro
 SCHEMA_VIOLATIONS = """
     replicas=3 storage.replica=3 storage.replicas=0 storage.replicas=three storage.persistence.size=50GB
     storage.zoneSpread=always cluster.metaMembers=2 cluster.shards=48 cluster.replicationFactor=8 tls.enabled=no
-    objectStore.url=bucket objectStore.tierAfter=2 config.querry.timeout=1m service.type=Ingress""".split()
+    objectStore.url=bucket objectStore.tierAfter=2 config.querry.timeout=1m service.type=Ingress
+    alertmanager.webhookUrl=example.com alertmanager.replicas=2""".split()
 
 CONFLICTS = {
     "image.repository=": "image.repository is required",
@@ -33,6 +36,9 @@ CONFLICTS = {
     "config.tls.client_ca_file=/ca.crt": "is not supported",
     "config.listen.query=:80": "the chart manages this key",
     "config.node.name=a": "the chart manages this key",
+    "alertmanager.enabled=true": "needs a receiver",
+    "alertmanager.enabled=true,alertmanager.secretName=a,alertmanager.webhookUrl=http://a": "exactly one of",
+    "alertmanager.enabled=true,alertmanager.secretName=a,config.rules.alertmanagers={http://a}": "the chart manages",
     f"fullnameOverride={'a' * 45}": "at most 44",
 }
 
@@ -51,17 +57,19 @@ def check_installation(values):
         {helm("template --skip-tests", values)} | {VALIDATE}
         {helm("install", values)}
         helm -n {values} get hooks test | {VALIDATE}""")
-    storage, front = get("statefulsets,deployments", values)
+    storage, *deployments = get("statefulsets,deployments", values)
+    assert len(deployments) == (2 if values == "alertmanager" else 1), deployments
     (config,) = get("configmaps", values)
     # The API server validates a StatefulSet's volume mounts only in its pods.
     storage["spec"]["template"]["spec"]["volumes"].append({"name": "data", "emptyDir": {}})
     templates = {}
-    for workload in [storage, front]:
+    for workload in [storage, *deployments]:
         pod = {"apiVersion": "v1", "kind": "Pod", **workload["spec"]["template"]}
         pod["metadata"].update(name=workload["metadata"]["name"] + "-0", namespace=values)
         run(VALIDATE, json.dumps(pod))
-        check_configuration(pod, config["data"]["oteld.yaml"])
         templates[workload["metadata"]["labels"]["app.kubernetes.io/component"]] = pod
+    for component in ["storage", "front"]:
+        check_configuration(templates[component], config["data"]["oteld.yaml"])
     for item in get("services,poddisruptionbudgets", values):
         check_selector(item, templates)
     for autoscaler in get("horizontalpodautoscalers", values):
@@ -105,6 +113,36 @@ def every_configuration_section_is_accepted():
     sections = set(re.findall(r"^\| `(\w+)\.\w+` \| `OTELD_", reference, re.MULTILINE))
     accepted = set(json.loads(Path(CHART, "values.schema.json").read_text())["properties"]["config"]["properties"])
     assert sections == accepted, sections ^ accepted
+
+
+def only_fronts_reach_alertmanager_by_its_service():
+    component = "-l app.kubernetes.io/component="
+    (service,) = get(f"services {component}alertmanager", "alertmanager")
+    url = f"http://{service['metadata']['name']}.alertmanager.svc:{service['spec']['ports'][0]['port']}"
+    config = get("configmaps", "alertmanager")[0]["data"]["oteld.yaml"]
+    assert f"- {url}\n" in config and "external_url: https://localhost:8081" in config, config
+    (policy,) = get("networkpolicies", "alertmanager")
+    (front,) = get(f"deployments {component}front", "alertmanager")
+    assert policy["spec"]["podSelector"] == {"matchLabels": service["spec"]["selector"]}, policy
+    assert policy["spec"]["ingress"] == [{"from": [{"podSelector": front["spec"]["selector"]}]}], policy
+
+
+def own_receivers_and_links_replace_the_defaults():
+    settings = "alertmanager.webhookUrl=,alertmanager.secretName=paging,config.rules.external_url=https://example.org"
+    manifest = run(helm(f"template --set {settings}", "alertmanager"))
+    assert 'secretName: "paging"' in manifest and "kind: Secret" not in manifest, manifest
+    assert re.findall(r"external_url: (.*)", manifest) == ["https://example.org"], manifest
+
+
+def alertmanager_of_the_chart_notifies_its_webhook():
+    deployment, secret = get("deployments,secrets -l app.kubernetes.io/component=alertmanager", "alertmanager")
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    alertmanager.check_delivery(container["args"], base64.b64decode(secret["data"]["alertmanager.yaml"]).decode())
+
+
+def alertmanager_of_compose_notifies_its_webhook():
+    arguments = re.findall(r"^ +- (--\S+)$", (ROOT / "cluster-alertmanager.yml").read_text(), re.MULTILINE)
+    alertmanager.check_delivery(arguments, (ROOT / "docker/alertmanager/alertmanager.yaml").read_text())
 
 
 def configuration_restarts_pods_but_scaling_does_not():
@@ -156,13 +194,17 @@ def main():
         os.symlink(ROOT / "docker", "docker")
         run("otelctl --secrets mounts cert init tls; mkdir mounts/{auth,config}; mv mounts/admin.token mounts/auth")
         api_server.start(servers)
-        for values in ["secure", "minimal", "full"]:
+        for values in ["secure", "minimal", "full", "alertmanager"]:
             step(f"install with the {values} values")
             check_installation(values)
         for check in [
             the_validation_detects_mistakes,
             invalid_values_are_rejected,
             every_configuration_section_is_accepted,
+            only_fronts_reach_alertmanager_by_its_service,
+            own_receivers_and_links_replace_the_defaults,
+            alertmanager_of_the_chart_notifies_its_webhook,
+            alertmanager_of_compose_notifies_its_webhook,
             configuration_restarts_pods_but_scaling_does_not,
             harmful_upgrades_are_rejected,
             scaling_down_waits_for_the_drain,

@@ -126,6 +126,27 @@ serviceMonitor:
   # An existing Secret whose key `token` has the monitor scope. Required with authentication.
   tokenSecretName: ""
 
+# Runs one Alertmanager, for routing trees and paging services, and sends it the alerts of all rules. Links in alerts lead
+# to a port-forward of the console, unless config.rules.external_url is set.
+alertmanager:
+  enabled: false
+  # Set one of these two: a webhook that receives every alert, or an existing Secret with the key alertmanager.yaml. All
+  # keys of the Secret are files in /etc/alertmanager.
+  webhookUrl: ""
+  secretName: ""
+  # The URL at which users reach Alertmanager, for its own links.
+  externalUrl: http://localhost:9093
+  image: quay.io/prometheus/alertmanager:v0.28.1
+  persistence:
+    size: 1Gi
+    storageClass: ""
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+    limits: {memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
 # These satisfy the `restricted` Pod Security Standard.
 podSecurityContext:
   runAsNonRoot: true

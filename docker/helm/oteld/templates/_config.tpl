@@ -33,6 +33,13 @@ object_store:
   tier_after: {{ .Values.objectStore.tierAfter }}
   cache_bytes_max: {{ .Values.objectStore.cacheSize }}
 {{- end }}
+{{- if (.Values.alertmanager).enabled }}
+rules:
+  alertmanagers: ["http://{{ include "oteld.alertmanagerName" . }}.{{ .Release.Namespace }}.svc:9093"]
+  {{- if not ((.Values.config).rules).external_url }}
+  external_url: {{ ternary "https" "http" .Values.tls.enabled }}://localhost:8081
+  {{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "oteld.config" -}}
@@ -46,4 +53,15 @@ object_store:
   {{- end -}}
 {{- end -}}
 {{- mergeOverwrite $managed (.Values.config | default dict) | toYaml -}}
+{{- end }}
+
+{{/* The configuration of Alertmanager for `webhookUrl`. The alerts of different tenants never share a notification. */}}
+{{- define "oteld.alertmanagerConfig" -}}
+route:
+  receiver: webhook
+  group_by: [oteld_tenant, alertname]
+receivers:
+  - name: webhook
+    webhook_configs:
+      - url: {{ .Values.alertmanager.webhookUrl | quote }}
 {{- end }}

@@ -13,6 +13,10 @@
 {{ include "oteld.storageName" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{- define "oteld.alertmanagerName" -}}
+{{ include "oteld.fullname" . }}-alertmanager
+{{- end }}
+
 {{- define "oteld.host" -}}
 {{ include "oteld.fullname" . }}.{{ .Release.Namespace }}.svc
 {{- end }}

@@ -46,6 +46,11 @@
 {{- if and .Values.serviceMonitor.enabled .Values.auth.enabled (not .Values.serviceMonitor.tokenSecretName) }}
   {{- fail "serviceMonitor.tokenSecretName is required, because /metrics needs a token with the monitor scope" }}
 {{- end }}
+{{- with .Values.alertmanager }}
+  {{- if and .enabled (eq (empty .webhookUrl) (empty .secretName)) }}
+    {{- fail "Alertmanager needs a receiver: set exactly one of alertmanager.webhookUrl and alertmanager.secretName" }}
+  {{- end }}
+{{- end }}
 
 {{- $name := include "oteld.storageName" . }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
