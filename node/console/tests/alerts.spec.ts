@@ -55,7 +55,7 @@ test.describe("with a shared node", () => {
       /^pendingQueueGrowing.*fires after 1 h7/,
     ]);
     await expect(alerts.locator("a:not([href^='/ui/'])")).toHaveAttribute("href", "https://wiki.example.org/queues");
-    await expect(page.getByText("No Alertmanager is configured")).toBeVisible();
+    await expect(page.getByText("Alerts reach nobody")).toBeVisible();
     await expectAccessible(page);
 
     await link(alerts.first(), "severity=critical").click();
@@ -114,7 +114,7 @@ test.describe("with a shared node", () => {
     await link(page, "Show the alerts").click();
     await expect(link(page, "Alerts 1 firing")).toBeVisible();
     await page.setViewportSize({ width: 390, height: 800 });
-    await expect(page.locator(".sidebar")).toHaveJSProperty("scrollWidth", 390);
+    await expect(page.getByRole("main")).toHaveJSProperty("scrollWidth", 390);
     await link(rows(page, "Alerts"), "Logs").click();
     await expect(messages(page)).toHaveText(["queued"]);
     await page.goBack();
@@ -158,7 +158,7 @@ test("thousands of rules and alerts are paged, and the search covers all", async
   await load(node, "default", JSON.stringify({ groups }));
   await page.goto(node.ui("alerts"));
   await expect(page.getByText("Showing 50 of 2,000")).toBeVisible();
-  await expect(page.getByText("No Alertmanager is configured")).toHaveCount(0);
+  await expect(page.getByText("Alerts reach nobody")).toHaveCount(0);
   await page.getByRole("searchbox").fill("1999");
   await expect(rows(page, "Alerts")).toHaveText([/id=q1999/]);
   await link(page, "Rules").click();

@@ -1,9 +1,20 @@
 // Saved views, boards and the alerts that are created from charts.
-import { readFileSync } from "node:fs";
 import type { Page } from "@playwright/test";
 import { MINUTE } from "../src/model/time";
 import { expect, test } from "./harness/fixtures";
-import { button, expectAccessible, heading, link, messages, panel, rows, searchBox, select } from "./harness/page";
+import {
+  button,
+  downloaded,
+  expectAccessible,
+  heading,
+  legendColor,
+  link,
+  messages,
+  panel,
+  rows,
+  searchBox,
+  select,
+} from "./harness/page";
 import { CHECKOUT } from "./harness/telemetry";
 
 const LOGS = [
@@ -56,6 +67,9 @@ test("pinned panels follow the board's service, and survive export and import", 
   await expect(select(dialog(page), "Board")).toHaveValue("My board");
   await button(dialog(page), "Pin").click();
   await link(dialog(page), "My board").click();
+  await expect(rows(page, "Lines")).toHaveText([/cart is empty/]);
+  await select(page, "Service").selectOption("All");
+  await page.reload();
   await expect(rows(page, "Lines")).toHaveCount(2);
   await select(page, "Service").selectOption("bank");
   await expect(rows(page, "Lines")).toHaveText([/card declined/]);
@@ -67,8 +81,7 @@ test("pinned panels follow the board's service, and survive export and import", 
   await page.setViewportSize({ width: 390, height: 800 });
   await expect(page.getByRole("main")).toHaveJSProperty("scrollWidth", 390);
 
-  const [download] = await Promise.all([page.waitForEvent("download"), button(page, "Export My board").click()]);
-  const exported = readFileSync(await download.path(), "utf8");
+  const exported = await downloaded(button(page, "Export My board"));
   const upload = async (name: string, text: string) => {
     await page.getByLabel("JSON file").setInputFiles({ name, mimeType: "application/json", buffer: Buffer.from(text) });
     await button(dialog(page), "Import").click();
@@ -76,12 +89,73 @@ test("pinned panels follow the board's service, and survive export and import", 
   await open("boards");
   await button(page, "Import").click();
   await upload("Copy.json", exported.replace('"list"', '"table"'));
-  await expect(dialog(page)).toContainText('panels[1].display must be "lines" or "bars" or "list", but is "table"');
+  await expect(dialog(page)).toContainText(
+    'panels[1].display must be "lines" or "bars" or "number" or "list", but is "table"',
+  );
   await upload("My board.json", exported);
   await expect(dialog(page)).toContainText("is in use");
   await upload("Copy.json", exported);
   await expect(heading(page)).toHaveText("Copy");
   await expect(titles(page)).toHaveText(["queue", "Lines"]);
+});
+
+test("a pinned chart keeps its service, legend and colour", async ({ page, open, send }) => {
+  await send.trace(1, CHECKOUT);
+  async function pinErrors(service: string) {
+    await open("services", { service });
+    await button(panel(page, "Errors"), "Pin to board").click();
+    if (service === "billing") await expect(select(dialog(page), "Board")).toHaveValue("My board");
+    await button(dialog(page), "Pin").click();
+    await expect(dialog(page)).toContainText("Pinned");
+  }
+  await pinErrors("bank");
+  await pinErrors("billing");
+  await button(page, "Done").click();
+  const red = await legendColor(panel(page, "Errors"), "failed requests");
+  await open("boards");
+  await link(page, "My board").click();
+  await expect(select(page, "Service")).toHaveValue("bank");
+  await expect(titles(page)).toHaveText(["Rate of failed requests", "billing: Rate of failed requests"]);
+  expect(await legendColor(panel(page, "Rate of failed requests"), "failed requests")).toBe(red);
+
+  await button(page, "Edit panels").click();
+  await select(page, "Service").selectOption("All");
+  await button(page, "Open with all services").click();
+  await expect(button(page, "Open with all services")).toHaveCount(0);
+  await open("boards", { board: "My board" });
+  await expect(select(page, "Service")).toHaveValue("");
+});
+
+test("a panel's query, display and width can be edited", async ({ page, open, send }) => {
+  await send.logs([...LOGS, { text: "older", at: -30 * MINUTE }]);
+  await send.trace(1, CHECKOUT);
+  await open("metrics", { q: "vector(1)" });
+  await button(page, "Pin to board").click();
+  await button(dialog(page), "Pin").click();
+  await link(dialog(page), "My board").click();
+  await button(page, "Edit panels").click();
+  await button(page, "Edit the panel").click();
+  await page.getByLabel("Title").fill("Lines");
+  await page.getByLabel("Query").fill('sum(count_over_time({service_name="$service"} |= "" [$__interval]))');
+  await button(dialog(page), "Save").click();
+  await expect(dialog(page)).toContainText("The query was rejected");
+  await select(dialog(page), "Language").selectOption("logql");
+  await select(dialog(page), "Show").selectOption("number");
+  await select(dialog(page), "Width").selectOption("narrow");
+  await expectAccessible(page);
+  await button(dialog(page), "Save").click();
+  await expect(panel(page, "Lines").getByRole("listitem")).toHaveText(["3"]);
+
+  await button(page, "Add a panel").click();
+  await page.getByLabel("Title").fill("Spans");
+  await page.getByLabel("Query").fill("{ } | count_over_time() by (status)");
+  await select(dialog(page), "Language").selectOption("traceql");
+  await select(dialog(page), "Show").selectOption("number");
+  await button(dialog(page), "Save").click();
+  await expect(panel(page, "Spans").getByRole("listitem")).toHaveText(["3error", "1unset"]);
+  const width = (title: string) => panel(page, title).evaluate(({ clientWidth }) => clientWidth);
+  expect(await width("Lines")).toBeLessThan((await width("Spans")) / 2);
+  await expectAccessible(page);
 });
 
 test("a write never discards the change of another user", async ({ page, open, sharedNode, tenant }) => {
@@ -131,7 +205,7 @@ test("an alert on one series of a chart has a preview, and can be edited", async
   await select(dialog(page), "Series").selectOption({ label: "error" });
   await expect(panel(page, "Preview")).toContainText("Would have fired 2 times, for 8 min");
   await expect(page.locator(".chart-shading")).toHaveCount(2);
-  await expect(dialog(page)).toContainText("No Alertmanager is configured");
+  await expect(dialog(page)).toContainText("Alerts reach nobody");
   await expectAccessible(page);
   await button(dialog(page), "Create").click();
   await link(dialog(page), "Many errors").click();

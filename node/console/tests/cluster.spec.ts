@@ -18,6 +18,11 @@ test("the console follows the failure and recovery of nodes", async ({ page, cre
     await expect(page.getByTitle(/Shard \d on node-\d: active/)).toHaveCount(12);
     await expect(page.getByText("meta leader", { exact: true })).toHaveCount(1);
     await expect(rows(page, "Nodes").first().getByRole("cell").last()).toHaveText("over a year");
+    await expect(
+      rows(page, "Nodes")
+        .first()
+        .getByRole("cell", { name: /^\d+\.\d+\.\d+$/ }),
+    ).toBeVisible();
   });
 
   await test.step("without one node, results are complete", async () => {

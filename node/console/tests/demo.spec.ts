@@ -20,6 +20,7 @@ test("the cause of the incident is three clicks from the overview", async ({ pag
   await expect(panel(page, "payment")).toContainText("Likely cause");
   await expect(panel(page, "payment")).toContainText("connection pool exhausted");
   await expect(panel(page, "payment")).toContainText(/failed spans: all on version 1\.5\.0/);
+  await expect(panel(page, "payment")).toContainText(/More failures\s*since .*\d\d:\d\d/);
   await expectAccessible(page);
 
   await link(rows(page, "Evidence for payment").filter({ hasText: "More failures" }).first(), "Trace").click();

@@ -132,9 +132,9 @@ test("a comparison shows an estimate, and then declines it", async ({ page, open
         value,
       }),
     );
-  const exact = Promise.withResolvers<Route>();
+  const exact: Route[] = [];
   await page.route(/tempo\/api\/metrics\/query\?/, (route) => {
-    if (paramsOf(route).get("q") !== `${comparison} with(sample=true)`) return exact.resolve(route);
+    if (paramsOf(route).get("q") !== `${comparison} with(sample=true)`) return void exact.push(route);
     return route.fulfill({
       json: { series: counts(800), status: "PARTIAL", metrics: { completedJobs: 2, totalJobs: 64 } },
     });
@@ -143,9 +143,8 @@ test("a comparison shows an estimate, and then declines it", async ({ page, open
   const result = panel(page, "Comparison");
   await expect(result.getByRole("status")).toContainText(LABEL);
   await expect(result).toContainText("80%");
-  const route = await exact.promise;
-  expect(paramsOf(route).get("q")).toBe(`${comparison} with(sample=false)`);
-  await route.fulfill({ json: { series: counts(770) } });
+  await expect.poll(() => exact.map((route) => paramsOf(route).get("q"))).toEqual([`${comparison} with(sample=false)`]);
+  await exact[0]?.fulfill({ json: { series: counts(770) } });
   await expect(result).toContainText("77%");
   await expect(result.getByRole("status")).toHaveCount(0);
 });

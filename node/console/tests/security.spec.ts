@@ -69,6 +69,19 @@ test("a token for all tenants switches between them, and signing out forgets it"
   expect(await page.evaluate(() => localStorage.length + sessionStorage.length)).toBe(0);
 });
 
+test("an administrator chooses a tenant from a list", async ({ page, secured }) => {
+  await page.goto(secured.ui("logs?tenant=shop"));
+  await submit(page.getByLabel("Token"), ADMIN_TOKEN);
+  await button(page, "Tenant: shop").click();
+  const tenants = page.getByRole("navigation", { name: "Tenants" }).getByRole("link");
+  await expect(tenants).toContainText(["ads", "shop"]);
+  await expectAccessible(page);
+  await page.getByRole("textbox", { name: "Tenant" }).fill("ad");
+  await expect(tenants).toHaveText(["ads"]);
+  await tenants.click();
+  await expect(messages(page)).toHaveText(["line of ads"]);
+});
+
 test("markup and quotes in telemetry remain text on every page", async ({ page, open, send }) => {
   const text = '<em class="injected">a\\b & `c`';
   const item = { service: text, attributes: { note: text } };

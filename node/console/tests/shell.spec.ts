@@ -140,3 +140,17 @@ test("tables on a phone show errors, durations and messages without scrolling", 
   await loaded(page);
   await expect(messages(page)).toBeInViewport({ ratio: 1 });
 });
+
+test("a phone names the pages, the services of spans and their calls", async ({ page, open, send }) => {
+  await send.trace(1, CHECKOUT);
+  await page.setViewportSize({ width: 390, height: 800 });
+  await open("cluster");
+  await expect(page.getByRole("navigation", { name: "Pages" }).getByText("Cluster")).toBeInViewport({ ratio: 1 });
+  await open(`traces/${traceId(1)}`);
+  await expect(page.getByRole("tree").getByText("bank", { exact: true })).toBeVisible();
+  await open("services");
+  await expect(page.getByRole("table", { name: "Calls" })).toContainText(/billing → bank.*100%/);
+  await expectAccessible(page);
+  await button(page, "Show as a map").click();
+  await expect(page.locator(".service-map")).toHaveCSS("zoom", "1");
+});

@@ -107,7 +107,9 @@ test("two traces are compared from the results, or with a typical trace", async 
     /confirm\s*only in the other.*−30 ms/,
   ];
   await expect(rows(page, "Aligned spans")).toHaveText(expected);
-  await expect(panel(page, "Comparison")).toContainText("difference is in bank: authorize (+500 ms)");
+  await expect(panel(page, "Comparison")).toContainText(
+    "difference is in bank: authorize (+500 ms in 1 call instead of 0)",
+  );
   await expectAccessible(page);
 
   await open(`traces/${traceId(1)}`, { tab: "compare" });

@@ -69,7 +69,7 @@ test("the waterfall places, filters and zooms spans, and marks the critical path
 
 test("a span shows its own logs, and the trace shows all", async ({ page, open, send }) => {
   await send.logs([
-    { text: "asking the bank", trace: 1, span: 3 },
+    { service: "bank", text: "asking the bank", trace: 1, span: 3 },
     { text: "giving up", trace: 1, span: 1 },
     { text: "another trace", trace: 2, span: 3 },
   ]);
@@ -78,6 +78,11 @@ test("a span shows its own logs, and the trace shows all", async ({ page, open, 
   await expectAccessible(page);
   await link(page.getByRole("main"), "Logs").click();
   await expect(page.locator("pre")).toHaveText(["asking the bank", "giving up"]);
+  await expect(rows(page, "Log lines").locator("td:nth-child(3)")).toHaveText(["bank", "web"]);
+  await expect(page.getByText("service_name").first()).toBeHidden();
+  await page.getByText("asking the bank").click();
+  await expect(page.getByText("service_name").first()).toBeVisible();
+  await expectAccessible(page);
   await link(page, "Open in Logs").click();
   await expect(messages(page)).toHaveText(["giving up", "asking the bank"]);
 });

@@ -25,11 +25,11 @@ test("services and patterns have sizes, and lead to their rows", async ({ page, 
   await send.trace(1, CHECKOUT);
   await flush(sharedNode);
   await button(page, "Refresh").click();
-  const [size, growth] = [2, 4];
+  const [size, lastDay] = [2, 4];
   const cells = (service: string) => rows(page, "Services").filter({ hasText: service }).getByRole("cell");
-  await expect(cells("weblogs").nth(growth)).toHaveText(/^[1-9]/);
+  await expect(cells("weblogs").nth(lastDay)).toHaveText(/^[1-9]/);
   await expect(cells("archive").nth(size)).toHaveText(/^[1-9]/);
-  await expect(cells("archive").nth(growth)).toHaveText("0 B");
+  await expect(cells("archive").nth(lastDay)).toHaveText("0 B");
   await expect(page.getByText("estimated from a sample")).toBeVisible();
   await expectAccessible(page);
 
@@ -72,6 +72,7 @@ test("a long list is cut, and only a query marks a metric as read", async ({ pag
   await expect(panel(page, "Unread metrics")).toContainText("Showing the largest 10 of 12");
   await link(panel(page, "Unread metrics"), "Show more").click();
   await expect(unread).toHaveCount(12);
+  await expect(button(unread, "Show the command")).toHaveCount(0);
   await expect(rows(page, "Metrics")).toHaveCount(10);
 
   await link(unread, "queue_a").click();

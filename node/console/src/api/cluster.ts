@@ -10,6 +10,8 @@ export interface ClusterNode {
   address: string;
   roles: ("front" | "storage" | "meta")[];
   zone: string | null;
+  /** Null if the node does not respond. */
+  version: string | null;
   state: NodeState;
   shards: number;
   disk_bytes: number | null;

@@ -79,9 +79,18 @@ export function constant<T>(data: T): Query<T> {
 const writeCount = signal(0);
 
 export async function write(method: "PUT" | "DELETE", path: string, body?: object) {
+  await sendWrite(method, path, body);
+}
+
+export async function post<Reply>(path: string, body?: object): Promise<Reply> {
+  return (await sendWrite("POST", path, body)).json();
+}
+
+async function sendWrite(method: string, path: string, body?: object): Promise<Response> {
   const response = await authorizedFetch(path, { method, ...(body && jsonBody(body)) });
   writeCount.value++;
   if (!response.ok) throw await readError(response);
+  return response;
 }
 
 /** Returns a query that runs again after each write of this tab, even one that was rejected as a conflict. */

@@ -9,7 +9,14 @@ import { INTERVAL } from "../model/source";
 import { HOUR, SECOND, toNanos, type TimeRange } from "../model/time";
 import { tenant, token } from "../state/credentials";
 import { all, get, map, orElse, rangeParams, type Query } from "./http";
-import { instantQuery, rangeQuery, recordSearch, type NamedCount } from "./metrics";
+import {
+  CHARTED_VALUES_MAX,
+  instantQuery,
+  rangeQuery,
+  recordSearch,
+  type InstantValue,
+  type NamedCount,
+} from "./metrics";
 
 const API = "/loki/api/v1";
 
@@ -82,13 +89,20 @@ export function logMetrics(query: string, grid: Grid): Query<Matrix> {
   return rangeQuery(query, grid, API);
 }
 
-export function logVolume(query: string, grid: Grid): Query<Matrix> {
-  return recordSearch(logMetrics(countBy(query, "detected_level", INTERVAL), grid), query);
+/** Evaluates a metric query once. */
+export function logValues(query: string, time: number): Query<InstantValue[]> {
+  return instantQuery(query, time, API);
+}
+
+/** Counts lines by level, or by the most frequent values of `field`. */
+export function logVolume(query: string, grid: Grid, field?: string): Query<Matrix> {
+  const counts = countBy(query, field ?? "detected_level", INTERVAL);
+  return recordSearch(logMetrics(field ? `topk(${CHARTED_VALUES_MAX}, ${counts})` : counts, grid), query);
 }
 
 /** Counts the most frequent values of a field over the whole range. The empty value stands for lines without it. */
 export function topValues(query: string, field: string, { start, end }: TimeRange, limit: number): Query<NamedCount[]> {
-  return map(instantQuery(`topk(${limit}, ${countBy(query, field, end - start)})`, end, API), (rows) =>
+  return map(logValues(`topk(${limit}, ${countBy(query, field, end - start)})`, end), (rows) =>
     rows
       .map(({ labels, value }) => ({ name: labels[field] ?? "", value: Number(value) }))
       .sort((a, b) => b.value - a.value),

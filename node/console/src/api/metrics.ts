@@ -10,6 +10,9 @@ import { all, get, map, rangeParams, type Query } from "./http";
 
 const API = "/prometheus/api/v1";
 
+/** The number of values of a field that each bar of a volume chart has at most. */
+export const CHARTED_VALUES_MAX = 8;
+
 type Sample = [seconds: number, value: string];
 type HistogramSample = [seconds: number, value: { count: string; sum: string }];
 

@@ -13,6 +13,8 @@ export interface Alert {
   /** Set if the alert fires although the expression no longer returns it. */
   keepFiringSince?: string;
   value: string;
+  /** The ids of the active silences that select it. */
+  silencedBy?: string[];
 }
 
 export interface Rule {
@@ -68,9 +70,9 @@ export interface RuleDefinition {
   annotations: Labels;
 }
 
-/** Other rules come from files that an administrator loaded. */
-export function isEditable({ file }: Group): boolean {
-  return file.startsWith("console/");
+/** Other rules belong to an SLO, or come from files that an administrator loaded. */
+export function isEditable({ file, rules }: Group): boolean {
+  return rules.length === 1 && file === `console/${rules[0]?.name}`;
 }
 
 function rulePath(name: string): string {

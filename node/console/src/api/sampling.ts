@@ -40,11 +40,6 @@ export function finalMetrics<Body extends MetricsBody>(path: string, query: stri
   return markEstimate(get<Body>(path, { q, ...params }));
 }
 
-/** Returns a query that skips the estimate. */
-export function withoutPreview<T>(query: Query<T>): Query<T> {
-  return { key: query.key, run: (signal) => query.run(signal) };
-}
-
 /** Replaces the warning of an estimate, which would report it as incomplete, with `sampledShare`. */
 function markEstimate<Body extends MetricsBody>(request: Query<Body>): Query<Body> {
   return {

@@ -1,5 +1,5 @@
 // Decides when queries start.
-import type { Query } from "./http";
+import type { Answer, Query } from "./http";
 
 /** Browsers open six connections to a host over HTTP/1.1. The rest remain free for the user's next action. */
 const QUEUED_RUNNING_MAX = 4;
@@ -64,4 +64,40 @@ export function afterPrimary<T>(query: Query<T>): Query<T> {
       return query.run(signal);
     },
   };
+}
+
+interface SharedRun {
+  answer: Promise<Answer<unknown>>;
+  controller: AbortController;
+  users: number;
+}
+
+const sharedRuns = new Map<string, SharedRun>();
+
+/**
+ * Lets equal queries with the same `scope` share one request, without a preview. The request is cancelled, and its
+ * answer forgotten, once all their signals are aborted. `useQuery` aborts its signal even after a query has completed.
+ */
+export function shared<T>(query: Query<T>, scope: string): Query<T> {
+  const key = `${scope} ${query.key}`;
+  return {
+    key: query.key,
+    async run(signal) {
+      signal.throwIfAborted();
+      const run = sharedRuns.get(key) ?? startRun(query);
+      sharedRuns.set(key, run);
+      run.users++;
+      signal.addEventListener("abort", () => {
+        if (--run.users > 0) return;
+        sharedRuns.delete(key);
+        run.controller.abort();
+      });
+      return run.answer as Promise<Answer<T>>;
+    },
+  };
+}
+
+function startRun(query: Query<unknown>): SharedRun {
+  const controller = new AbortController();
+  return { answer: query.run(controller.signal), controller, users: 0 };
 }

@@ -62,12 +62,32 @@ export interface ErrorGroups {
 }
 
 export interface Evidence {
-  kind: "local_latency" | "call_latency" | "failures" | "error_logs" | "missing_calls" | "missing_spans";
+  kind:
+    | "local_latency"
+    | "call_latency"
+    | "request_latency"
+    | "failures"
+    | "error_logs"
+    | "missing_calls"
+    | "missing_requests"
+    | "missing_spans";
   subject: string;
   expected: number;
   observed: number;
   is_anomaly: boolean;
+  /** When an anomaly began. */
+  start: string | null;
   example_trace_id: string | null;
+  spans: AffectedSpans | null;
+}
+
+/** The failed or slow spans of an anomaly, and the attribute values that set them apart. */
+export interface AffectedSpans {
+  query: string;
+  /** Null for failed spans. */
+  slower_than_ms: number | null;
+  count: number;
+  traits: { text: string; other_share: number; is_upper_bound: boolean }[];
 }
 
 export interface Suspect {
@@ -123,8 +143,13 @@ export function errorGroups(
   return get("/api/v1/errors", { ...rangeParams(range), ...filters });
 }
 
+/** Same as `explainAnomalies` with the default baseline, but faster, because the evidence lacks its spans. */
+export function findAnomalies(window: TimeRange): Query<Anomalies> {
+  return get("/api/v1/anomalies", { ...rangeParams(window), traits: "false" });
+}
+
 /** The default baseline is the hour before the window, or before an incident that lasts into it. */
-export function findAnomalies(window: TimeRange, baseline?: TimeRange): Query<Anomalies> {
+export function explainAnomalies(window: TimeRange, baseline?: TimeRange): Query<Anomalies> {
   const params = baseline && { baseline_start: rfc3339(baseline.start), baseline_end: rfc3339(baseline.end) };
   return get("/api/v1/anomalies", { ...rangeParams(window), ...params });
 }

@@ -1,11 +1,11 @@
 // Tempo's search API, and the JSON API for single traces (proto/api/src/data.rs, proto/api/src/analysis.rs).
 import { formatDuration } from "../model/format";
 import { align, place, type Grid, type Labels, type Matrix, type Series } from "../model/series";
-import { withMetricStage, withStage } from "../model/spansets";
+import { fieldSyntax, withMetricStage, withStage } from "../model/spansets";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { isComparison } from "../model/traceql";
 import { get, map, type Query } from "./http";
-import { recordSearch } from "./metrics";
+import { CHARTED_VALUES_MAX, recordSearch } from "./metrics";
 import { finalMetrics, previewedMetrics, type MetricsBody } from "./sampling";
 
 export type Attributes = Record<string, unknown>;
@@ -214,8 +214,10 @@ export function traceTotals(query: string, range: TimeRange): Query<{ labels: La
   );
 }
 
-export function spanVolume(query: string, grid: Grid): Query<Matrix> {
-  return recordSearch(traceMetrics(withMetricStage(query, "count_over_time() by (status)"), grid), query);
+/** Counts spans by status, or by the most frequent values of an attribute of `compareSpans`. */
+export function spanVolume(query: string, grid: Grid, attribute?: string): Query<Matrix> {
+  const grouping = attribute ? `(${fieldSyntax(attribute)}) | topk(${CHARTED_VALUES_MAX})` : "(status)";
+  return recordSearch(traceMetrics(withMetricStage(query, `count_over_time() by ${grouping}`), grid), query);
 }
 
 function tracePath(traceId: string): string {

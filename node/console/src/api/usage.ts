@@ -1,9 +1,9 @@
 // The storage usage of a tenant and of the cluster (proto/api/src/usage.rs).
-import { ADMIN_API, get, type Query } from "./http";
+import { ADMIN_API, get, map, type Query } from "./http";
 
 export interface Size {
   bytes: number;
-  /** The daily growth. */
+  /** The part of `bytes` from the last 24 hours. */
   last_day_bytes: number;
 }
 
@@ -37,6 +37,8 @@ export interface Usage {
 
 export interface TenantSize extends Size {
   tenant: string;
+  /** Extrapolated in the tenant's first day, and null in its first half hour. */
+  daily_growth_bytes: number | null;
   /** The part of `bytes` to which the limit does not apply. */
   rollup_bytes: number;
   bytes_max: number | null;
@@ -54,3 +56,11 @@ export function tenantUsage(limit: number): Query<Usage> {
 }
 
 export const clusterUsage = get<ClusterUsage>(`${ADMIN_API}/usage`);
+
+/** Lists the tenants with flushed rows. Needs the monitor scope. */
+export const storedTenants = map(clusterUsage, ({ tenants }) => tenants.map(({ tenant }) => tenant));
+
+/** Lists the tenants with a policy or recent requests. Needs the admin scope. */
+export const activeTenants = map(get<{ tenants: object }>(`${ADMIN_API}/tenants`), ({ tenants }) =>
+  Object.keys(tenants),
+);

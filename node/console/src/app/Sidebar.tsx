@@ -1,26 +1,34 @@
 // The navigation, and the controls that apply to all pages.
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { clusterStatus } from "../api/cluster";
 import { firingAlerts } from "../api/rules";
+import { activeTenants, storedTenants } from "../api/usage";
 import { Icon, type IconName } from "../components/Icon";
 import { Dialog } from "../components/layout";
 import { formatCount } from "../model/format";
 import { SECOND } from "../model/time";
 import { VERDICT_TONES } from "../pages/cluster/tones";
 import { signOut, tenant, token, userName } from "../state/credentials";
-import { pageLink, path, setParams } from "../state/router";
+import { pageLink, path, setParams, viewLink } from "../state/router";
 import { isDark, toggleTheme } from "../state/theme";
 import { useQuery } from "../state/useQuery";
 import { PAGES } from "./pages";
 import { ShortcutHelp, useShortcuts } from "./shortcuts";
+
+const TENANTS_MAX = 8;
 
 export function Sidebar() {
   const [dialog, setDialog] = useState<"tenant" | "shortcuts">();
   const close = () => setDialog(undefined);
   const [section] = path.value.split("/");
   useShortcuts(() => setDialog("shortcuts"));
+  const bar = useRef<HTMLElement>(null);
+  // On a phone, the bar scrolls sideways.
+  useLayoutEffect(() => {
+    bar.current?.querySelector("[aria-current=true]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  }, [section]);
   return (
-    <header class="sidebar">
+    <header ref={bar} class="sidebar">
       <a class="brand" href={pageLink("")}>
         <img src="/ui/assets/icon.svg" alt="" />
         <span class="sidebar-label">oteld</span>
@@ -83,6 +91,11 @@ function HealthDot() {
 
 function TenantDialog({ onClose }: { onClose(): void }) {
   const [name, setName] = useState(tenant.value);
+  // A user who may see neither list types the name.
+  const stored = useQuery(storedTenants).data ?? [];
+  const active = useQuery(activeTenants).data ?? [];
+  const tenants = [...new Set([...stored, ...active])].sort();
+  const matches = tenants.filter((known) => name === tenant.value || known.includes(name));
   function submit(event: Event) {
     event.preventDefault();
     setParams({ tenant: name });
@@ -100,6 +113,18 @@ function TenantDialog({ onClose }: { onClose(): void }) {
             onInput={(event) => setName(event.currentTarget.value.trim())}
           />
         </label>
+        {matches.length > 0 && (
+          <nav class="menu tenant-list" aria-label="Tenants">
+            {matches.slice(0, TENANTS_MAX).map((known) => (
+              <a href={viewLink({ tenant: known })} aria-current={known === tenant.value} onClick={onClose}>
+                <span class="truncate">{known}</span>
+              </a>
+            ))}
+            {matches.length > TENANTS_MAX && (
+              <small>Type to find the other {formatCount(matches.length - TENANTS_MAX)}.</small>
+            )}
+          </nav>
+        )}
         <p class="muted">Leave it empty for {token.value ? "the tenant of your token" : "the default tenant"}.</p>
         <button class="button primary">Switch</button>
       </form>

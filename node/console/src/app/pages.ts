@@ -7,6 +7,7 @@ import { MetricsPage } from "../pages/metrics/MetricsPage";
 import { OverviewPage } from "../pages/overview/OverviewPage";
 import { SendersPage } from "../pages/senders/SendersPage";
 import { ServicesPage } from "../pages/services/ServicesPage";
+import { SlosPage } from "../pages/slos/SlosPage";
 import { TracesPage } from "../pages/traces/TracesPage";
 import { UsagePage } from "../pages/usage/UsagePage";
 
@@ -18,6 +19,7 @@ export const PAGES = [
   { path: "services", title: "Services", icon: "services", shortcut: "s", Component: ServicesPage },
   { path: "boards", title: "Boards", icon: "pin", shortcut: "b", Component: BoardsPage },
   { path: "alerts", title: "Alerts", icon: "bell", shortcut: "a", Component: AlertsPage },
+  { path: "slos", title: "SLOs", icon: "target", shortcut: "j", Component: SlosPage },
   { path: "senders", title: "Senders", icon: "senders", shortcut: "d", Component: SendersPage },
   { path: "usage", title: "Usage", icon: "usage", shortcut: "u", Component: UsagePage },
   { path: "cluster", title: "Cluster", icon: "cluster", shortcut: "c", Component: ClusterPage },

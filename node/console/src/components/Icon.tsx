@@ -8,6 +8,7 @@ const PATHS = {
   services: "M1.5 6h4v4h-4zm9-4.5h4v4h-4zm0 9h4v4h-4zM5.5 7l5-3m-5 5 5 3",
   senders: "M14 2 2 6.5l5 2.5 2.5 5zM7 9l7-7",
   bell: "M2.5 11.5 4 9V6a4 4 0 0 1 8 0v3l1.5 2.5zm4 2.5h3",
+  target: "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8m3.5 0a2.5 2.5 0 1 0 5 0 2.5 2.5 0 1 0-5 0",
   usage: "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8m6-6v6l4.2 4.2M8 8h6",
   cluster: "M2 2h12v5H2zm0 7h12v5H2zm2.5-4.5H5m-.5 7H5",
   database: "M3 4a5 2 0 1 0 10 0A5 2 0 1 0 3 4v8a5 2 0 0 0 10 0V4M3 8a5 2 0 0 0 10 0",

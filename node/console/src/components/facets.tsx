@@ -1,7 +1,9 @@
 // The parts of a side list of fields or attributes, each of which expands to its most frequent values.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import type { NamedCount } from "../api/metrics";
+import { CHARTED_VALUES_MAX, type NamedCount } from "../api/metrics";
+import { param, setParams } from "../state/router";
+import { Chip, IconButton } from "./controls";
 import { Ranking } from "./display";
 import { Icon } from "./Icon";
 
@@ -20,18 +22,40 @@ interface FacetProps {
 
 export function Facet({ name, label = name, startsOpen, note, children }: FacetProps) {
   const [isOpen, setOpen] = useState(startsOpen);
+  const isCharted = chartedField() === name;
   return (
     <div role="group" aria-label={label}>
-      <button class="side-item" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
-        <Icon name={isOpen ? "down" : "right"} />
-        <span class="truncate" title={name}>
-          {label}
-        </span>
-        {note}
-      </button>
+      <div class="facet-header">
+        <button class="side-item" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+          <Icon name={isOpen ? "down" : "right"} />
+          <span class="truncate" title={name}>
+            {label}
+          </span>
+          {note}
+        </button>
+        {(isOpen || isCharted) && (
+          <IconButton
+            icon="metrics"
+            label={`Chart by ${label}`}
+            isPressed={isCharted}
+            onClick={() => setParams({ by: isCharted ? "" : name })}
+          />
+        )}
+      </div>
       {isOpen && children}
     </div>
   );
+}
+
+/** Returns the field that the user chose to break down the page's volume chart. */
+export function chartedField(): string | undefined {
+  return param("by") || undefined;
+}
+
+export function ChartedField() {
+  const field = chartedField();
+  if (!field) return null;
+  return <Chip text={`by ${field}, top ${CHARTED_VALUES_MAX} per bar`} onRemove={() => setParams({ by: "" })} />;
 }
 
 interface FacetValuesProps {

@@ -100,11 +100,41 @@ interface FieldProps {
   onChange(value: string): void;
 }
 
-export function TextField({ label, value, onChange, autofocus }: FieldProps & { autofocus?: boolean }) {
+interface TextFieldProps extends FieldProps {
+  type?: "text" | "url" | "password" | "number";
+  placeholder?: string;
+  isOptional?: boolean;
+  autofocus?: boolean;
+}
+
+export function TextField({ label, onChange, isOptional, type = "text", ...attributes }: TextFieldProps) {
   return (
     <label>
       {label}
-      <input required autofocus={autofocus} value={value} onInput={(event) => onChange(event.currentTarget.value)} />
+      <input
+        {...attributes}
+        type={type as "text"}
+        required={!isOptional}
+        step={type === "number" ? "any" : undefined}
+        // The browser must not fill in the console's own token.
+        autocomplete={type === "password" ? "new-password" : undefined}
+        onInput={(event) => onChange(event.currentTarget.value)}
+      />
+    </label>
+  );
+}
+
+interface CheckboxFieldProps {
+  label: string;
+  isChecked: boolean;
+  onChange(isChecked: boolean): void;
+}
+
+export function CheckboxField({ label, isChecked, onChange }: CheckboxFieldProps) {
+  return (
+    <label class="checkbox">
+      <input type="checkbox" checked={isChecked} onChange={(event) => onChange(event.currentTarget.checked)} />
+      {label}
     </label>
   );
 }

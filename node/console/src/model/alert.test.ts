@@ -3,10 +3,12 @@ import { expect, test } from "@playwright/test";
 import {
   buildExpression,
   firingPeriods,
+  isRateOrCount,
   parseExpression,
   previewGrid,
   searchOf,
   selectSeries,
+  suggestThreshold,
   withRange,
 } from "./alert";
 import { DAY, MINUTE } from "./time";
@@ -15,11 +17,42 @@ test("an expression compares the whole query, and can be edited again", () => {
   const condition = { operator: "<", threshold: 1e-7 } as const;
   const expression = buildExpression({ language: "promql", query: "a or b # why" }, condition);
   expect(expression).toBe("(a or b # why\n) < 0.0000001");
-  expect(parseExpression("promql", expression)).toEqual({ query: "a or b # why\n", ...condition });
+  expect(parseExpression("promql", expression)).toEqual({ query: "a or b # why\n", ...condition, isGapZero: false });
   expect(parseExpression("promql", "a or b > 5")).toBeUndefined();
   expect(buildExpression({ language: "traceql", query: "{} | rate() with (exemplars=true)" }, condition)).toBe(
     "{} | rate() < 0.0000001",
   );
+});
+
+test("no data counts as 0 in one series without labels", () => {
+  const condition = { operator: "<", threshold: 1, isGapZero: true } as const;
+  const expression = buildExpression({ language: "promql", query: "rate(a[5m])" }, condition);
+  expect(expression).toBe("(sum(rate(a[5m])) or vector(0)) < 1");
+  expect(parseExpression("promql", expression)).toEqual({ query: "rate(a[5m])", ...condition });
+  expect(parseExpression("promql", "(sum(a) + sum(b) or vector(0)) < 1")?.isGapZero).toBe(false);
+  const query = '{ name = "| rate() by (a)" } | rate() by (span."b)", status)';
+  expect(buildExpression({ language: "traceql", query }, condition)).toBe('{ name = "| rate() by (a)" } | rate() < 1');
+});
+
+test("ratios, quantiles and gauges are not rates or counts", () => {
+  const counts = (query: string) => isRateOrCount({ language: query.startsWith("{") ? "traceql" : "promql", query });
+  expect(['sum(rate(a{b="/"}[5m]))', "count by (a) (up)", "{} | count_over_time()"].map(counts)).not.toContain(false);
+  const others = ["up", "rate(a[5m]) / rate(b[5m])", "histogram_quantile(0.9, rate(a[5m]))", "{} | avg_over_time(.a)"];
+  expect(others.map(counts)).not.toContain(true);
+});
+
+test("the suggested threshold catches a current incident", () => {
+  function suggest(operator: "<" | ">", ...runs: [count: number, value: number][]) {
+    const values = runs.flatMap(([count, value]) => Array<number>(count).fill(value));
+    const grid = { start: 0, end: (values.length - 1) * MINUTE, step: MINUTE };
+    return suggestThreshold({ grid, series: [{ labels: {}, values }] }, operator);
+  }
+  expect(suggest(">", [60, 10])).toBe(12);
+  expect(suggest(">", [55, 10], [5, 50])).toBe(30);
+  expect(suggest(">", [20, 10], [40, 50])).toBe(30);
+  expect(suggest("<", [40, 0], [20, 10])).toBe(5);
+  expect(suggest("<", [5, 10], [55, 0])).toBe(5);
+  expect(suggest("<", [55, 10], [5, 6])).toBe(8);
 });
 
 test("the window replaces ranges only if they are all equal", () => {

@@ -1,6 +1,8 @@
 // Builds the expression of an alert from a chart's query, and predicts when it would have fired.
-import { rateGrid, timestamps, type Grid, type Labels, type Matrix } from "./series";
+import { matcher } from "./promql";
+import { rateGrid, sum, timestamps, type Grid, type Labels, type Matrix } from "./series";
 import { durationLiteral, replaceSyntax, withInterval, type Language, type Source } from "./source";
+import { extensible } from "./spansets";
 import { quote, STRING_LITERAL, withoutStrings } from "./syntax";
 import { HOUR, MINUTE, type TimeRange } from "./time";
 import { METRIC_STAGE } from "./traceql";
@@ -13,6 +15,11 @@ const PREVIEW_WINDOWS_MIN = 12;
 export interface Condition {
   operator: ">" | "<";
   threshold: number;
+  /**
+   * Whether no data counts as 0. The condition then applies to the sum of all series: a rule cannot know which series
+   * are missing, and an alert whose labels changed at the start of an outage would resolve.
+   */
+  isGapZero?: boolean;
 }
 
 const RANGE = /\[(?:\$__interval|\d+(?:ms|[smhd]))\]/;
@@ -29,20 +36,57 @@ export function withRange(query: string, millis: number): string {
   return replaceSyntax(query, RANGE, () => `[${durationLiteral(millis)}]`);
 }
 
-export function buildExpression({ language, query }: Source, { operator, threshold }: Condition): string {
+/** The stage of a TraceQL query that counts spans, with its groups. */
+const COUNT_STAGE = new RegExp(
+  String.raw`\|\s*(?:rate|count_over_time)\s*\(\s*\)(?:\s*by\s*\((?:${STRING_LITERAL}|[^")])*\))?`,
+);
+
+/** Returns whether the query is a rate or a count, for which a missing series means that nothing happened. */
+export function isRateOrCount({ language, query }: Source): boolean {
+  const code = withoutStrings(language === "traceql" ? extensible(query) : query);
+  if (language === "traceql") return COUNT_STAGE.test(code) && code.split(METRIC_STAGE).length === 2;
+  const counts = /\b(i?rate|increase|count|(count|bytes)_over_time|bytes_rate)\s*(\(|by\b|without\b)/;
+  return counts.test(code) && !/\/|quantile|histogram_(avg|fraction|std)/.test(code);
+}
+
+/** TraceQL cannot fill a gap, but its rates and counts are 0 without spans, unless they have groups. */
+export function withoutGroups(query: string): string {
+  return replaceSyntax(query, COUNT_STAGE, (stage) => stage.slice(0, stage.indexOf(")") + 1));
+}
+
+export function buildExpression({ language, query }: Source, { operator, threshold, isGapZero }: Condition): string {
   const number = threshold.toLocaleString("en-US", { useGrouping: false, maximumSignificantDigits: 15 });
   // A line break ends a comment.
   const closed = /#|\/\//.test(withoutStrings(query).split("\n").at(-1) ?? "") ? `${query}\n` : query;
+  if (language !== "traceql") return `(${isGapZero ? `sum(${closed}) or vector(0)` : closed}) ${operator} ${number}`;
   // Hints would have to follow the comparison, and do not affect a rule.
-  const operand = language === "traceql" ? closed.replace(/\s+with\s*\([^()"`]*\)\s*$/, "") : `(${closed})`;
-  return `${operand} ${operator} ${number}`;
+  const operand = closed.replace(/\s+with\s*\([^()"`]*\)\s*$/, "");
+  return `${isGapZero ? withoutGroups(operand) : operand} ${operator} ${number}`;
 }
 
 /** The inverse of `buildExpression`. Returns nothing for other expressions. */
 export function parseExpression(language: Language, expression: string): (Condition & { query: string }) | undefined {
   const [, operand = "", operator, number] = /^(.*) ([<>]) (-?[\d.]+)$/s.exec(expression) ?? [];
   const query = language === "traceql" ? operand : /^\((.*)\)$/s.exec(operand)?.[1];
-  return query && (operator === ">" || operator === "<") ? { query, operator, threshold: Number(number) } : undefined;
+  if (!query || (operator !== ">" && operator !== "<")) return undefined;
+  const summed = /^sum\((.*)\) or vector\(0\)$/s.exec(query)?.[1];
+  const isGapZero = operator === "<" && summed !== undefined && isBalanced(summed);
+  return { query: isGapZero ? summed : query, operator, threshold: Number(number), isGapZero };
+}
+
+function isBalanced(query: string): boolean {
+  let depth = 0;
+  for (const character of withoutStrings(query)) {
+    depth += Number(character === "(") - Number(character === ")");
+    if (depth < 0) return false;
+  }
+  return depth === 0;
+}
+
+/** Returns the one series that a condition with `isGapZero` compares. */
+export function totalOrZero({ grid, series }: Matrix): Matrix {
+  const values = timestamps(grid).map((_, index) => sum(series.map(({ values }) => values[index] ?? 0)));
+  return { grid, series: [{ labels: {}, values }] };
 }
 
 /** Returns the log or span search whose matches an expression aggregates; of several, the first. */
@@ -115,6 +159,17 @@ export function firingPeriods({ grid, series }: Matrix, { operator, threshold }:
   });
 }
 
+/** Returns the selector of the alerts that have these labels. */
+export function alertSelector({ alertname, ...labels }: Labels): string {
+  const pairs = Object.entries(alertname ? { alertname, ...labels } : labels);
+  return `{${pairs.map(([name, value]) => matcher(name, "=", value)).join(", ")}}`;
+}
+
+/** Escapes a text for a label or an annotation, which are templates. */
+export function templateText(text: string): string {
+  return text.replaceAll("{{", '{{ "{{" }}');
+}
+
 export function mergePeriods(periods: TimeRange[]): TimeRange[] {
   const merged: TimeRange[] = [];
   for (const { start, end } of periods.toSorted((a, b) => a.start - b.start)) {
@@ -125,9 +180,37 @@ export function mergePeriods(periods: TimeRange[]): TimeRange[] {
   return merged;
 }
 
-/** Suggests a threshold just outside the values so far. */
-export function suggestThreshold({ series }: Matrix, operator: Condition["operator"]): number {
-  const values = series.flatMap(({ values }) => values.filter((value) => value !== null));
-  const extreme = values.reduce((a, b) => (operator === ">" ? Math.max(a, b) : Math.min(a, b)), values[0] ?? 0);
-  return extreme + Math.abs(extreme) * (operator === ">" ? 0.2 : -0.2);
+/** Returns the greatest or least value of all series at each step, without the steps that have none. */
+export function extremes({ grid, series }: Matrix, operator: Condition["operator"]): number[] {
+  return timestamps(grid).flatMap((_, index) => {
+    const values = series.flatMap(({ values }) => values[index] ?? []);
+    return values.length === 0 ? [] : values.reduce((a, b) => (operator === ">" ? Math.max(a, b) : Math.min(a, b)));
+  });
+}
+
+export function quantileOf(values: number[], share: number): number {
+  return values.toSorted((a, b) => a - b)[Math.round(share * (values.length - 1))] ?? 0;
+}
+
+/**
+ * Suggests a threshold outside the usual values. If the latest value is unusual, the threshold lies halfway to it, so
+ * that the alert catches the incident that the user is looking at.
+ */
+export function suggestThreshold(matrix: Matrix, operator: Condition["operator"]): number {
+  const values = extremes(matrix, operator);
+  const latest = values.at(-1) ?? 0;
+  // Nothing is below 0 for a rate, so its idle periods cannot be the measure.
+  const usual = operator === "<" && values.some(Boolean) ? values.filter(Boolean) : values;
+  const low = quantileOf(usual, 0.25);
+  const high = quantileOf(usual, 0.75);
+  const shifted = (value: number, share: number) => value + Math.abs(value) * share;
+  // The second test of each side finds an incident that fills up to three quarters of the period.
+  if (operator === ">") {
+    if (latest > shifted(high, 0.2)) return (high + latest) / 2;
+    if (latest > shifted(low, 1)) return (low + latest) / 2;
+    return shifted(quantileOf(usual, 1), 0.2);
+  }
+  if (latest < shifted(low, -0.2)) return (low + latest) / 2;
+  if (latest < shifted(high, -0.5)) return (high + latest) / 2;
+  return shifted(low, -0.5);
 }

@@ -1,11 +1,12 @@
 // The validation and the changes of boards.
 import { expect, test } from "@playwright/test";
 import {
+  addPanel,
   checkName,
   movePanel,
   parseBoard,
   removePanel,
-  renamePanel,
+  replacePanel,
   type Board,
   type BoardPanel,
   shortenName,
@@ -18,10 +19,19 @@ test("a change finds its panel after someone else has added one before it", () =
   const seen = { panel: panel("b"), index: 1 };
   const fresh = board("new", "a", "b");
   expect(removePanel(fresh, seen)).toEqual(board("new", "a"));
-  expect(renamePanel(fresh, seen, "c")).toEqual(board("new", "a", "c"));
+  expect(replacePanel(fresh, seen, panel("c"))).toEqual(board("new", "a", "c"));
   expect(movePanel(fresh, seen, -1)).toEqual(board("new", "b", "a"));
   expect(movePanel(board("b", "a"), seen, -1)).toEqual(board("b", "a"));
   expect(() => removePanel(board("a", "renamed"), seen)).toThrow("Someone else has changed");
+});
+
+test("only the first panel that follows the service sets it", () => {
+  const following = { ...panel("rate"), query: 'up{service="$service"}' };
+  expect(addPanel(board(), panel("a"), "cart").service).toBeUndefined();
+  const first = addPanel(board("a"), following, "cart");
+  expect(first.service).toBe("cart");
+  expect(addPanel(first, following, "bank").service).toBe("cart");
+  expect(addPanel(addPanel(board(), following), following, "bank").service).toBeUndefined();
 });
 
 test("an import names the invalid field", () => {
@@ -36,7 +46,9 @@ test("an import names the invalid field", () => {
     [withPanel({ colour: "red" })]: 'panels[0] has the unknown field "colour"',
     [withPanel({ query: 5 })]: "panels[0].query must be a text, but is 5",
     [withPanel({ language: "sql" })]: 'panels[0].language must be "promql" or',
-    [withPanel({ display: "list" })]: 'panels[0].display must be "lines" or "bars", but',
+    [withPanel({ display: "list" })]: 'panels[0].display must be "lines" or "bars" or "number", but',
+    [withPanel({ width: "wide" })]: 'panels[0].width must be "narrow" or "full"',
+    [withPanel({ color: "url(x)" })]: "panels[0].color must be a colour",
     [withPanel({ link: "javascript:alert(1)" })]: "panels[0].link",
     [withPanel({ link: "//example.org" })]: "panels[0].link",
   };

@@ -1,10 +1,11 @@
 // Saved views and boards: their format, its validation, and the changes to a board.
-import { LANGUAGES, type Language } from "./source";
+import { LANGUAGES, usesService, type Language } from "./source";
 import { parseDuration } from "./time";
 
 const PANELS_MAX = 50;
 const NAME_BYTES_MAX = 100;
-const DISPLAYS = ["lines", "bars", "list"] as const;
+const DISPLAYS = ["lines", "bars", "number", "list"] as const;
+const WIDTHS = ["narrow", "full"] as const;
 
 export interface BoardPanel {
   title: string;
@@ -13,6 +14,12 @@ export interface BoardPanel {
   query: string;
   display: (typeof DISPLAYS)[number];
   unit?: string;
+  /** Absent for a medium width. */
+  width?: (typeof WIDTHS)[number];
+  /** The name of a series without labels. */
+  legend?: string;
+  /** The colour of a series without labels, as `#rrggbb`. */
+  color?: string;
   /** The view from which the panel was pinned, relative to `/ui/`. */
   link?: string;
 }
@@ -21,6 +28,8 @@ export interface Board {
   kind: "board";
   /** The time range with which the board opens. */
   range?: string;
+  /** The service with which the board opens. Absent for all services. */
+  service?: string;
   panels: BoardPanel[];
 }
 
@@ -54,10 +63,16 @@ function byteLength(text: string): number {
   return new TextEncoder().encode(text).length;
 }
 
-export function addPanel(board: Board, panel: BoardPanel): Board {
+export function hasServiceVariable({ panels }: Board): boolean {
+  return panels.some(({ query }) => usesService(query));
+}
+
+/** If `panel` is the first that follows the board's service, the board opens with `service` from now on. */
+export function addPanel(board: Board, panel: BoardPanel, service?: string): Board {
   if (board.panels.length >= PANELS_MAX)
     throw new Error(`A board has at most ${PANELS_MAX} panels. Remove one, or pin to another board.`);
-  return { ...board, panels: [...board.panels, panel] };
+  const isFirst = usesService(panel.query) && !hasServiceVariable(board);
+  return { ...board, ...(isFirst && { service }), panels: [...board.panels, panel] };
 }
 
 /** A panel as the user saw it. Someone else may have moved it since. */
@@ -77,8 +92,8 @@ export function removePanel(board: Board, position: PanelPosition): Board {
   return { ...board, panels: board.panels.toSpliced(locate(board, position), 1) };
 }
 
-export function renamePanel(board: Board, position: PanelPosition, title: string): Board {
-  return { ...board, panels: board.panels.with(locate(board, position), { ...position.panel, title }) };
+export function replacePanel(board: Board, position: PanelPosition, panel: BoardPanel): Board {
+  return { ...board, panels: board.panels.with(locate(board, position), panel) };
 }
 
 export function movePanel(board: Board, position: PanelPosition, offset: number): Board {
@@ -96,11 +111,15 @@ export function parseBoard(text: string): Board {
     throw new Error(`The file is not JSON: ${(error as Error).message}`);
   }
   if (isObject(value) && ("schemaVersion" in value || "dashboard" in value))
-    throw new Error("The file is a Grafana dashboard, which is not supported. Open it in Grafana.");
+    throw new Error(
+      "The file is a Grafana dashboard, which is not supported. Open it in Grafana with oteld as its data source, " +
+        "or paste its queries into a board with Edit panels and Add a panel.",
+    );
 
-  const { kind, range, panels } = fields(value, "The board", ["kind", "range", "panels"]);
+  const { kind, range, service, panels } = fields(value, "The board", ["kind", "range", "service", "panels"]);
   oneOf(kind, "kind", ["board"]);
   if (range !== undefined && !parseDuration(String(range))) throw invalid("range", 'a duration such as "1h"', range);
+  if (service !== undefined && typeof service !== "string") throw invalid("service", "a text", service);
   if (!Array.isArray(panels)) throw invalid("panels", "a list", panels);
   if (panels.length > PANELS_MAX) throw new Error(`panels has ${panels.length} entries; the limit is ${PANELS_MAX}.`);
   panels.forEach((panel, index) => checkPanel(panel, `panels[${index}]`));
@@ -108,15 +127,26 @@ export function parseBoard(text: string): Board {
 }
 
 function checkPanel(value: unknown, path: string) {
-  const panel = fields(value, path, ["title", "language", "query", "display", "unit", "link"]);
-  for (const name of ["title", "query", ...["unit", "link"].filter((optional) => optional in panel)]) {
+  const optional = ["unit", "width", "legend", "color", "link"];
+  const panel = fields(value, path, ["title", "language", "query", "display", ...optional]);
+  for (const name of ["title", "query", ...optional.filter((name) => name in panel)]) {
     if (typeof panel[name] !== "string" || !panel[name]) throw invalid(`${path}.${name}`, "a text", panel[name]);
   }
   oneOf(panel.language, `${path}.language`, Object.keys(LANGUAGES));
-  const displays = DISPLAYS.filter((display) => display !== "list" || panel.language !== "promql");
-  oneOf(panel.display, `${path}.display`, displays);
+  oneOf(panel.display, `${path}.display`, displaysOf(panel.language as Language));
+  if ("width" in panel) oneOf(panel.width, `${path}.width`, [...WIDTHS]);
+  if (typeof panel.color === "string" && !isColor(panel.color))
+    throw invalid(`${path}.color`, 'a colour such as "#e5545b"', panel.color);
   if (typeof panel.link === "string" && !/^([a-z][^:?]*)?(\?|$)/.test(panel.link))
     throw invalid(`${path}.link`, 'a console page such as "logs?text=failed"', panel.link);
+}
+
+export function displaysOf(language: Language): BoardPanel["display"][] {
+  return DISPLAYS.filter((display) => display !== "list" || language !== "promql");
+}
+
+export function isColor(text: string): boolean {
+  return /^#[0-9a-f]{6}$/i.test(text);
 }
 
 function isObject(value: unknown): value is Record<string, unknown> {

@@ -59,21 +59,13 @@ export function unlistedCount({ total, values }: ValueCounts): number {
   return [...values.values()].reduce((rest, count) => rest - count, total);
 }
 
-function shareOf(parts: Distribution[], attribute: string, value: string): Share {
-  let count = 0;
-  let isUpperBound = false;
-  for (const counts of parts.flatMap(({ attributes }) => attributes.get(attribute) ?? [])) {
-    const listed = counts.values.get(value);
-    // An unlisted value is no more frequent than any listed one.
-    const bound = listed ?? Math.min(unlistedCount(counts), ...counts.values.values());
-    count += bound;
-    isUpperBound ||= listed === undefined && bound > 0;
-  }
-  return { ratio: count / (spanCount(parts) || 1), isUpperBound };
-}
-
-export function spanCount(parts: Distribution[]): number {
-  return parts.reduce((total, { spans }) => total + spans, 0);
+function shareOf({ spans, attributes }: Distribution, attribute: string, value: string): Share {
+  const counts = attributes.get(attribute);
+  if (!counts) return { ratio: 0, isUpperBound: false };
+  const listed = counts.values.get(value);
+  // An unlisted value is no more frequent than any listed one.
+  const count = listed ?? Math.min(unlistedCount(counts), ...counts.values.values());
+  return { ratio: count / (spans || 1), isUpperBound: listed === undefined && count > 0 };
 }
 
 /** Returns by how much a value is more frequent in the selection. */
@@ -81,13 +73,13 @@ export function excess({ selection, baseline }: Difference): number {
   return selection.ratio - baseline.ratio;
 }
 
-/** Lists the values of the selection, the most distinctive first. The baseline can consist of disjoint parts. */
-export function rankDifferences(selection: Distribution, ...baseline: Distribution[]): Difference[] {
+/** Lists the values of the selection, the most distinctive first. */
+export function rankDifferences(selection: Distribution, baseline: Distribution): Difference[] {
   const rows = [...selection.attributes].flatMap(([attribute, { values }]) =>
     [...values.keys()].map((value) => ({
       attribute,
       value,
-      selection: shareOf([selection], attribute, value),
+      selection: shareOf(selection, attribute, value),
       baseline: shareOf(baseline, attribute, value),
     })),
   );

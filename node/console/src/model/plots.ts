@@ -1,6 +1,7 @@
 // Gives series their names and colours. The colours suit both themes.
+import { ColorAssignment } from "./colors";
 import { standardLevel } from "./errors";
-import { pickLabels, seriesName, varyingLabels, type Labels, type Series } from "./series";
+import { greatestFirst, pickLabels, seriesName, varyingLabels, type Labels, type Series } from "./series";
 
 export const BLUE = "#5b84ec";
 export const RED = "#e5545b";
@@ -11,6 +12,9 @@ const GREY = "#8b94a5";
 
 /** Red is reserved for errors. */
 const PALETTE = [BLUE, TEAL, PURPLE, "#d677bd", "#3aaedb", AMBER, "#7fae3c", "#b08560", GREY];
+
+/** Lasts until the browser loads the page again. */
+export const labelColors = new ColorAssignment(PALETTE);
 
 /** In stacking order: errors are at the baseline, which makes them easy to compare. */
 const LEVEL_COLORS = new Map(
@@ -43,25 +47,34 @@ export function levelColor(level: string): string {
 }
 
 export function plotsByLabels(series: Series[]): Plot[] {
-  const names = shortNames(series.map(({ labels }) => labels));
+  const sets = series.map(({ labels }) => labels);
+  const names = shortNames(sets);
+  const label = namingLabels(sets).join();
+  const colors = label === "__name__" ? names.map((_, index) => paletteColor(index)) : labelColors.colors(label, names);
   return series.map(({ labels, values, intervals }, index) => ({
     name: names[index] ?? "",
     fullName: seriesName(labels),
-    color: paletteColor(index),
+    color: colors[index] ?? GREY,
     values,
     intervals,
   }));
 }
 
-/** Names each label set by the labels that distinguish it, or by the value alone if one label does. */
-export function shortNames(sets: Labels[]): string[] {
+/** Returns the labels that distinguish the sets, or else those that describe them. */
+function namingLabels(sets: Labels[]): string[] {
   const varying = varyingLabels(sets);
   // `job` usually repeats `service_name`, and `service_instance_id` repeats `instance`.
   const distinct = varying.filter(
     (name, index) => !varying.slice(0, index).some((other) => sets.every((labels) => labels[other] === labels[name])),
   );
+  const [first = {}] = sets;
+  return distinct.length > 0 ? distinct : first.__name__ ? ["__name__"] : Object.keys(first);
+}
+
+/** Names each label set by the labels that distinguish it, or by the value alone if one label does. */
+export function shortNames(sets: Labels[]): string[] {
+  const shown = namingLabels(sets);
   return sets.map((labels) => {
-    const shown = distinct.length > 0 ? distinct : labels.__name__ ? ["__name__"] : Object.keys(labels);
     if (shown.length === 0) return "value";
     // TraceQL puts the quantile into this label.
     if (shown.join() === "p" && /^0\.\d+$/.test(labels.p ?? ""))
@@ -85,4 +98,19 @@ export function plotsByStatus(series: Series[]): Plot[] {
       .filter(({ labels }) => labels.status === name)
       .map(({ values, intervals }) => ({ name, color, values, intervals })),
   );
+}
+
+/** Tests whether a result is at most one series, without labels. TraceQL names such a series after its function. */
+export function isUnlabelled(series: Pick<Series, "labels">[]): boolean {
+  return series.length <= 1 && series.every(({ labels }) => Object.keys(labels).every((name) => name === "__name__"));
+}
+
+/** Gives counts by level or by status their fixed colours, and puts the most frequent value of another field first. */
+export function plotsOfCounts(series: Series[]): Plot[] {
+  const isOnlyBy = (name: string) => series.every(({ labels }) => Object.keys(labels).join() === name);
+  if (isOnlyBy("detected_level")) return plotsByLevel(series);
+  // Logs and metrics can have a label `status` with other values.
+  const byStatus = isOnlyBy("status") ? plotsByStatus(series) : [];
+  if (byStatus.length === series.length) return byStatus;
+  return plotsByLabels(greatestFirst(series));
 }

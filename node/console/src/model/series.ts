@@ -93,6 +93,10 @@ export function sum(values: Series["values"]): number {
   return values.reduce<number>((total, value) => total + (value ?? 0), 0);
 }
 
+export function greatestFirst(series: Series[]): Series[] {
+  return series.toSorted((a, b) => sum(b.values) - sum(a.values));
+}
+
 export function seriesName({ __name__: name = "", ...labels }: Labels): string {
   const pairs = Object.entries(labels).map(([key, value]) => `${key}=${quote(value)}`);
   return name && pairs.length === 0 ? name : `${name}{${pairs.join(", ")}}`;

@@ -11,6 +11,8 @@ export interface Source {
   query: string;
   /** The log or span search whose matches the query counts. */
   search?: string;
+  /** What an alert watches instead of the query, such as the share of failures instead of their rate. */
+  alert?: { query: string; title?: string; unit?: string };
 }
 
 /** Stands for the step of the chart, as in `[$__interval]`. */

@@ -57,3 +57,8 @@ export function toNanos(millis: number): bigint {
 export function toMillis(nanos: bigint): number {
   return Number(nanos / 1_000_000n) + Number(nanos % 1_000_000n) / 1e6;
 }
+
+/** The inverse of `parseUnixNano`. */
+export function formatUnixNano(nanos: bigint): string {
+  return rfc3339(Number(nanos / 1_000_000n)).replace("Z", `${`${nanos % 1_000_000n}`.padStart(6, "0")}Z`);
+}

@@ -91,10 +91,14 @@ export class Oteld {
     await this.start();
   }
 
-  async runDemo() {
+  runDemo() {
+    return this.runDev("--demo");
+  }
+
+  async runDev(...flags: string[]) {
     this.arguments = [
       "dev",
-      "--demo",
+      ...flags,
       "--nodes=1",
       "--no-self-telemetry",
       `--data-dir=${this.directory}`,

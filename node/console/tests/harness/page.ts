@@ -1,4 +1,5 @@
 // Finds and checks the parts of a console page by their accessible names.
+import { readFileSync } from "node:fs";
 import { AxeBuilder } from "@axe-core/playwright";
 import { expect, type Locator, type Page } from "@playwright/test";
 
@@ -30,6 +31,19 @@ export async function runQuery(page: Page, query: string) {
 export async function loaded(page: Page) {
   await expect(heading(page)).toBeVisible();
   await expect(page.locator("[aria-busy=true], [data-refining=true]")).toHaveCount(0);
+}
+
+/** Clicks a button, and returns the text of the file that it downloads. */
+export async function downloaded(trigger: Locator): Promise<string> {
+  const [download] = await Promise.all([trigger.page().waitForEvent("download"), trigger.click()]);
+  return readFileSync(await download.path(), "utf8");
+}
+
+/** Returns the colour of a series in a chart's legend. */
+export function legendColor(scope: Scope, name: string): Promise<string> {
+  return button(scope.locator(".legend"), name)
+    .locator(".swatch")
+    .evaluate((swatch) => swatch.style.background);
 }
 
 /** Points at a chart, at a share of its time axis, and returns the tooltip. */

@@ -6,6 +6,8 @@ type Attributes = Record<string, string | bigint>;
 
 interface Item {
   service?: string;
+  /** The items of one request and service must have the same version. */
+  version?: string;
   /** Milliseconds after the sender's origin. */
   at?: number;
   attributes?: Attributes;
@@ -50,10 +52,12 @@ function keyValues(attributes: Attributes = {}) {
 }
 
 function byService<T extends Item>(items: T[], content: (items: T[]) => object) {
-  return [...new Set(items.map(({ service }) => service))].map((service) => ({
-    resource: { attributes: keyValues({ "service.name": service ?? "web" }) },
-    ...content(items.filter((item) => item.service === service)),
-  }));
+  return [...new Set(items.map(({ service }) => service))].map((service) => {
+    const own = items.filter((item) => item.service === service);
+    const version = own[0]?.version;
+    const attributes = { "service.name": service ?? "web", ...(version && { "service.version": version }) };
+    return { resource: { attributes: keyValues(attributes) }, ...content(own) };
+  });
 }
 
 export class Sender {

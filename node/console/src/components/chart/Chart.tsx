@@ -1,11 +1,12 @@
-// A time series chart with a tooltip, a legend, links to exemplars, and zoom by dragging.
+// A time series chart with a tooltip, a legend, links to exemplars, deploys, and zoom by dragging.
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type uPlot from "uplot";
 import type { Exemplar } from "../../api/metrics";
 import { formatInterval } from "../../model/estimate";
 import { formatCount, formatTime } from "../../model/format";
 import { plotsByLabels, type Plot } from "../../model/plots";
-import type { Matrix, Series } from "../../model/series";
+import { greatestFirst, type Matrix, type Series } from "../../model/series";
+import { selectedService } from "../../model/source";
 import type { TimeRange } from "../../model/time";
 import { formatUnit, tickSteps } from "../../model/units";
 import { setRange } from "../../state/range";
@@ -13,6 +14,7 @@ import { isDark } from "../../state/theme";
 import { Swatch } from "../display";
 import { useSize } from "../useSize";
 import { ChartActions } from "./ChartActions";
+import { DeployMarkers } from "./DeployMarkers";
 import { draw, type Cursor } from "./draw";
 import { ExemplarMarkers } from "./ExemplarMarkers";
 import { Shading } from "./Shading";
@@ -34,7 +36,8 @@ interface ChartProps {
   onSelect?(range: TimeRange): void;
 }
 
-export function Chart({ label, matrix: { grid, series, source }, height, exemplars, shaded, ...options }: ChartProps) {
+export function Chart({ label, matrix, height, exemplars, shaded, ...options }: ChartProps) {
+  const { grid, series, source } = matrix;
   const { bars = false, toPlots = plotsByLabels, unit, onSelect = setRange } = options;
   const format = (value: number) => formatUnit(value, unit);
   const canvas = useRef<HTMLDivElement>(null);
@@ -42,9 +45,10 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
   const [chart, setChart] = useState<uPlot>();
   const [cursor, setCursor] = useState<Cursor>();
   const [soloName, setSoloName] = useState<string>();
-  const all = useMemo(() => toPlots(series.slice(0, SERIES_MAX)), [series]);
+  const all = useMemo(() => toPlots(limited(series, bars)), [series]);
   const solo = all.find(({ name }) => name === soloName);
   const plots = solo ? [solo] : all;
+  const service = source && selectedService(source.query);
 
   useLayoutEffect(() => {
     if (!canvas.current || width === 0) return;
@@ -57,6 +61,7 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
     <div class="chart">
       <div ref={canvas} class="chart-canvas" role="img" aria-label={label} style={{ height: `${height}px` }} />
       {chart && exemplars && <ExemplarMarkers chart={chart} exemplars={exemplars} />}
+      {chart && service && <DeployMarkers chart={chart} service={service} />}
       {chart && shaded && <Shading chart={chart} periods={shaded} />}
       {cursor && (
         <div
@@ -79,7 +84,9 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
           ))}
         </div>
       )}
-      {source && <ChartActions label={label} source={source} bars={bars} unit={unit} />}
+      {source && (
+        <ChartActions label={label} matrix={matrix} source={source} toPlots={toPlots} bars={bars} unit={unit} />
+      )}
       <div class="legend">
         {all.map((plot) => (
           <button
@@ -100,6 +107,11 @@ export function Chart({ label, matrix: { grid, series, source }, height, exempla
       )}
     </div>
   );
+}
+
+/** Stacked bars that omit series keep those that make up most of their height. */
+function limited(series: Series[], bars: boolean): Series[] {
+  return (bars && series.length > SERIES_MAX ? greatestFirst(series) : series).slice(0, SERIES_MAX);
 }
 
 function greatestValues(plots: Plot[], index: number) {

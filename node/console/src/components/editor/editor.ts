@@ -7,12 +7,15 @@ import {
   closeCompletion,
   insertBracket,
   moveCompletionSelection,
+  type CompletionContext,
 } from "@codemirror/autocomplete";
 import { history, historyKeymap, insertNewline, standardKeymap } from "@codemirror/commands";
 import { HighlightStyle, StreamLanguage, syntaxHighlighting } from "@codemirror/language";
 import { EditorView, keymap, placeholder, type Command } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
-import { PromQLExtension } from "@prometheus-io/codemirror-promql";
+import { HTTPPrometheusClient } from "@prometheus-io/codemirror-promql/dist/esm/client/prometheus";
+import { HybridComplete } from "@prometheus-io/codemirror-promql/dist/esm/complete/hybrid";
+import { LanguageType, promQLLanguage } from "@prometheus-io/codemirror-promql/dist/esm/promql";
 import { theme } from "./theme";
 
 export type Language = "PromQL" | "LogQL" | "TraceQL";
@@ -63,13 +66,29 @@ const replaceSelection = EditorView.domEventHandlers({
   },
 });
 
+const COMPLETIONS_VALIDITY_MS = 60_000;
+
+/**
+ * Assembles the parts of the library's `PromQLExtension` that the console needs, which keeps the others out of the
+ * bundle. Only the server judges a query: the library's linter rejects some that oteld accepts.
+ */
+function promqlLanguage(fetchFn: EditorOptions["fetchFn"]) {
+  const responses = new Map<string, Response>();
+  async function cachedFetch(url: RequestInfo, init?: RequestInit): Promise<Response> {
+    const key = `${url} ${init?.body}`;
+    const response = responses.get(key) ?? (await fetchFn(url, init));
+    if (response.ok && !responses.has(key)) {
+      responses.set(key, response);
+      setTimeout(() => responses.delete(key), COMPLETIONS_VALIDITY_MS);
+    }
+    return response.clone();
+  }
+  const language = promQLLanguage(LanguageType.PromQL);
+  const strategy = new HybridComplete(new HTTPPrometheusClient({ url: "/prometheus", fetchFn: cachedFetch }));
+  return [language, language.data.of({ autocomplete: (context: CompletionContext) => strategy.promQL(context) })];
+}
+
 export function createEditor(host: HTMLElement, { language, hint, fetchFn, onSubmit }: EditorOptions): Editor {
-  // Only the server judges a query: the library's linter rejects some that oteld accepts.
-  const promql = () =>
-    new PromQLExtension()
-      .activateLinter(false)
-      .setComplete({ remote: { url: "/prometheus", fetchFn } })
-      .asExtension();
   const submit: Command = (view) => {
     closeCompletion(view);
     onSubmit();
@@ -79,7 +98,7 @@ export function createEditor(host: HTMLElement, { language, hint, fetchFn, onSub
     // In a shadow root, CodeMirror uses constructed style sheets. The Content-Security-Policy blocks <style> elements.
     parent: host.attachShadow({ mode: "open" }),
     extensions: [
-      language === "PromQL" ? promql() : pipelineLanguage,
+      language === "PromQL" ? promqlLanguage(fetchFn) : pipelineLanguage,
       syntaxHighlighting(colors),
       theme,
       history(),

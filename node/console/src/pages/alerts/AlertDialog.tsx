@@ -1,26 +1,25 @@
 // Creates an alert from a chart, or edits one.
 import { useState } from "preact/hooks";
 import { statusOf, withoutPreview } from "../../api/http";
-import { hasAlertmanager, putRule } from "../../api/rules";
+import { putRule } from "../../api/rules";
 import { evaluate } from "../../api/sources";
 import type { Option } from "../../components/controls";
-import { FormDialog, SelectField, TextField } from "../../components/forms";
+import { CheckboxField, FormDialog, SelectField, TextField } from "../../components/forms";
 import { Result } from "../../components/states";
-import { commonRange, previewGrid, selectSeries, suggestThreshold, withRange } from "../../model/alert";
+import { commonRange, previewGrid, selectSeries, suggestThreshold, totalOrZero, withRange } from "../../model/alert";
 import { checkName } from "../../model/board";
-import { formatDuration } from "../../model/format";
 import { plotsByLabels } from "../../model/plots";
 import { varyingLabels, type Series } from "../../model/series";
 import { LANGUAGES, usesInterval, type Source } from "../../model/source";
 import { extensible } from "../../model/spansets";
-import { MINUTE } from "../../model/time";
 import { closeDialog, type ChartSubject } from "../../state/dialog";
 import { range } from "../../state/range";
 import { pageLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { AlertPreview } from "./AlertPreview";
-import { NoAlertmanager } from "./cells";
-import { draftFromChart, scalesOf, toRule, type Draft, type Scale } from "./draft";
+import { countsGapAsZero, draftFromChart, fixedGapIsZero, scalesOf, toRule, type Draft, type Scale } from "./draft";
+import { DurationField } from "./DurationField";
+import { NoDestination } from "./NoDestination";
 
 const SERIES_CHOICES_MAX = 100;
 const OPERATORS: Option[] = [
@@ -37,7 +36,6 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
   const [seriesQuery, setSeriesQuery] = useState("");
   const [typed, setTyped] = useState<{ text: string; scale: Scale }>();
   const update = (change: Partial<Draft>) => setDraft({ ...draft, ...change });
-  const canNotify = useQuery(hasAlertmanager).data;
 
   // The preview loads all series, so that the choice of one needs no request.
   const { language } = draft.source;
@@ -48,7 +46,9 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
   const result = useQuery(withoutPreview(evaluate({ language, query: previewed }, grid)));
   const choices = seriesChoices(draft.source, result.data?.series ?? []);
   const chosen = choices.find(({ query }) => query === seriesQuery);
-  const matrix = result.data && chosen ? { ...result.data, series: [chosen.series] } : result.data;
+  const selected = result.data && chosen ? { ...result.data, series: [chosen.series] } : result.data;
+  const isGapZero = countsGapAsZero(draft);
+  const matrix = selected && isGapZero ? totalOrZero(selected) : selected;
 
   const entry = typed ?? initialEntry(draft, matrix && suggestThreshold(matrix, draft.operator));
   const threshold = entry.text === "" ? NaN : Number(entry.text) * entry.scale[1];
@@ -85,7 +85,7 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
           <SelectField
             label="Series"
             value={chosen?.query ?? ""}
-            options={[["", "each"], ...choices.map(({ query, name }): Option => [query, name])]}
+            options={[["", isGapZero ? "total" : "each"], ...choices.map(({ query, name }): Option => [query, name])]}
             onChange={setSeriesQuery}
           />
         )}
@@ -121,6 +121,13 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
           onChange={(severity) => update({ labels: { ...draft.labels, severity } })}
         />
       </div>
+      {fixedGapIsZero(draft) === undefined && (
+        <CheckboxField
+          label="No data counts as 0, so that the alert keeps firing in an outage"
+          isChecked={isGapZero}
+          onChange={(isGapZero) => update({ isGapZero })}
+        />
+      )}
       <Result of={result}>
         {() => matrix && <AlertPreview matrix={matrix} draft={draft} threshold={threshold} />}
       </Result>
@@ -128,7 +135,7 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
         <summary>The rule in {LANGUAGES[language]}</summary>
         <pre>{rule.expr}</pre>
       </details>
-      {canNotify === false && <NoAlertmanager />}
+      <NoDestination isInForm />
     </FormDialog>
   );
 }
@@ -182,19 +189,4 @@ function ThresholdField({ text, scale, scales, onChange }: Entry & { scales: Sca
       )}
     </>
   );
-}
-
-interface DurationFieldProps {
-  label: string;
-  /** The usual choices. */
-  minutes: number[];
-  value: number;
-  onChange(millis: number): void;
-}
-
-function DurationField({ label, minutes, value, onChange }: DurationFieldProps) {
-  const [initial] = useState(value);
-  const choices = [...new Set([initial, ...minutes.map((count) => count * MINUTE)])].sort((a, b) => a - b);
-  const options = choices.map((millis): Option => [`${millis}`, millis > 0 ? formatDuration(millis) : "0 min"]);
-  return <SelectField label={label} value={`${value}`} options={options} onChange={(text) => onChange(Number(text))} />;
 }

@@ -5,7 +5,7 @@ import { EVALUATION_INTERVAL, firingPeriods, mergePeriods } from "../../model/al
 import { formatDuration, formatRange, plural } from "../../model/format";
 import { plotsByLabels, RED } from "../../model/plots";
 import { sum, timestamps, type Matrix, type Series } from "../../model/series";
-import type { Draft } from "./draft";
+import { countsGapAsZero, type Draft } from "./draft";
 
 /** `threshold` is NaN while its field is empty. */
 export function AlertPreview({ matrix, draft, threshold }: { matrix: Matrix; draft: Draft; threshold: number }) {
@@ -48,7 +48,8 @@ export function AlertPreview({ matrix, draft, threshold }: { matrix: Matrix; dra
         {series.length > 1 && "Each series fires separately. "}
         {grid.step > EVALUATION_INTERVAL &&
           `The preview has a value every ${formatDuration(grid.step)}, but the rule runs every minute, and may also catch peaks in between. `}
-        The preview includes data that arrived late, which the rule would have missed. A gap never fires.
+        The preview includes data that arrived late, which the rule would have missed.{" "}
+        {countsGapAsZero(draft) ? "No data counts as 0." : "A gap never fires."}
       </small>
     </section>
   );

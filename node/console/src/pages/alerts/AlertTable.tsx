@@ -1,15 +1,19 @@
 // The pending and firing alerts.
+import { Badge } from "../../components/display";
 import { Empty } from "../../components/states";
 import { secondary, Table, type Column } from "../../components/Table";
+import { alertSelector } from "../../model/alert";
 import { formatDuration, formatNumber, formatTime } from "../../model/format";
 import { SECOND } from "../../model/time";
+import { pageLink, param, replaceParams } from "../../state/router";
 import { age, Searchable, StateBadge, Title } from "./cells";
+import { ClueList } from "./ClueList";
 import { alertLinks } from "./links";
-import type { AlertRow } from "./rows";
+import { serviceOf, type AlertRow } from "./rows";
 import { QUERY_COLUMN } from "./RuleActions";
 
 const COLUMNS: Column<AlertRow>[] = [
-  { title: "State", cell: ({ alert }) => <StateBadge state={alert.state} />, order: ({ alert }) => alert.state },
+  { title: "State", cell: (row) => <State {...row} />, order: ({ alert }) => alert.state },
   { title: "Alert", kind: "wide", cell: (row) => <Description {...row} />, order: ({ rule }) => rule.name },
   secondary({
     title: "Active for",
@@ -31,6 +35,19 @@ const COLUMNS: Column<AlertRow>[] = [
 export function AlertTable({ rows }: { rows: AlertRow[] }) {
   const empty = <Empty title="No alert is firing or pending" />;
   return <Table name="Alerts" columns={COLUMNS} rows={rows} pageSize={50} empty={empty} />;
+}
+
+function State({ alert }: AlertRow) {
+  return (
+    <>
+      <StateBadge state={alert.state} />
+      {alert.silencedBy && (
+        <p>
+          <Badge>silenced</Badge>
+        </p>
+      )}
+    </>
+  );
 }
 
 function activeFor({ alert, rule }: AlertRow) {
@@ -67,8 +84,28 @@ function Description({ alert, rule, group }: AlertRow) {
 }
 
 function Links(row: AlertRow) {
-  const links = Object.entries(alertLinks(row)).flatMap(([text, href]) => (href ? [<a href={href}>{text}</a>] : []));
-  return links.length > 0 ? <div class="row">{links}</div> : null;
+  const { alert } = row;
+  const selector = alertSelector(alert.labels);
+  const service = alert.state === "firing" ? serviceOf(alert) : undefined;
+  const showsClues = param("clues") === selector;
+  return (
+    <>
+      <div class="row alert-links">
+        {Object.entries(alertLinks(row)).map(([text, href]) => href && <a href={href}>{text}</a>)}
+        {service && (
+          <button aria-expanded={showsClues} onClick={() => replaceParams({ clues: showsClues ? "" : selector })}>
+            Clues
+          </button>
+        )}
+        {alert.silencedBy ? (
+          <a href={pageLink("alerts", { tab: "silences" })}>Show the silences</a>
+        ) : (
+          <button onClick={() => replaceParams({ silence: selector })}>Silence</button>
+        )}
+      </div>
+      {service && showsClues && <ClueList service={service} />}
+    </>
+  );
 }
 
 /** Templates copy telemetry into annotations. Only web addresses become links, and they show their whole target. */

@@ -1,40 +1,64 @@
-// The active alerts, rules and rule groups of a tenant.
+// The alerts of a tenant, with their history, rules, silences and destinations.
 import { useMemo } from "preact/hooks";
-import { afterWrites, all } from "../../api/http";
-import { hasAlertmanager, ruleGroups, type Group } from "../../api/rules";
-import { Chip, currentTab, SearchBox, Select, Tabs, type Option } from "../../components/controls";
+import { afterWrites } from "../../api/http";
+import { ruleGroups, type Group } from "../../api/rules";
+import { currentTab, Select, Tabs, type Option } from "../../components/controls";
 import { Stats } from "../../components/display";
 import { Page } from "../../components/layout";
 import { Empty, Notice, Result } from "../../components/states";
 import { formatCount, plural } from "../../model/format";
-import { SECOND } from "../../model/time";
-import { pageLink, param, paramList, replaceParams, setParams } from "../../state/router";
+import { pageLink, param, setParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { AlertTable } from "./AlertTable";
-import { NoAlertmanager } from "./cells";
+import { POLL_INTERVAL } from "./cells";
+import { DestinationList } from "./DestinationList";
+import { currentFilter, FilterControls } from "./FilterControls";
 import { GroupTable } from "./GroupTable";
+import { History } from "./History";
+import { NoDestination } from "./NoDestination";
 import { NoRules } from "./NoRules";
-import { alertRows, matches, ruleRows, STATES, type AlertRow, type Filter, type RuleRow } from "./rows";
+import { alertRows, matches, ruleRows, STATES, type AlertRow, type RuleRow } from "./rows";
 import { RuleDialogs } from "./RuleActions";
 import { RuleTable } from "./RuleTable";
+import { SilenceDialog, SilenceList } from "./Silences";
 
-const POLL_INTERVAL = 10 * SECOND;
-const TABS = { alerts: "Active alerts", rules: "Rules", groups: "Groups" };
+const TABS = {
+  alerts: "Active alerts",
+  history: "History",
+  rules: "Rules",
+  groups: "Groups",
+  silences: "Silences",
+  destinations: "Destinations",
+};
 const STATE_OPTIONS: Option[] = [["", "any"], ...STATES.map((state): Option => [state, state])];
 
 export function AlertsPage() {
-  const result = useQuery(afterWrites(all(ruleGroups, hasAlertmanager)), POLL_INTERVAL);
+  const tab = currentTab(TABS);
   return (
-    <Page title="Alerts" actions={result.data && <span class="muted">Updated automatically</span>}>
-      <Result of={result}>
-        {([groups, canNotify]) => (groups.length > 0 ? <Status groups={groups} canNotify={canNotify} /> : <NoRules />)}
-      </Result>
+    <Page title="Alerts" actions={<span class="muted">Updated automatically</span>}>
+      <div class="stack alerts">
+        <Tabs tabs={TABS} />
+        {tab !== "destinations" && <NoDestination pollMs={POLL_INTERVAL} />}
+        <CurrentTab tab={tab} />
+      </div>
       <RuleDialogs />
+      {param("silence") && <SilenceDialog key={param("silence")} initial={param("silence")} />}
     </Page>
   );
 }
 
-function Status({ groups, canNotify }: { groups: Group[]; canNotify: boolean }) {
+function CurrentTab({ tab }: { tab: keyof typeof TABS }) {
+  if (tab === "history") return <History />;
+  if (tab === "silences") return <SilenceList />;
+  return tab === "destinations" ? <DestinationList /> : <RulesAndAlerts />;
+}
+
+function RulesAndAlerts() {
+  const result = useQuery(afterWrites(ruleGroups), POLL_INTERVAL);
+  return <Result of={result}>{(groups) => (groups.length > 0 ? <Status groups={groups} /> : <NoRules />)}</Result>;
+}
+
+function Status({ groups }: { groups: Group[] }) {
   const rules = useMemo(() => ruleRows(groups), [groups]);
   const alerts = useMemo(() => alertRows(rules), [rules]);
   const firing = alerts.filter(({ alert }) => alert.state === "firing").length;
@@ -45,9 +69,8 @@ function Status({ groups, canNotify }: { groups: Group[]; canNotify: boolean }) 
     Rules: formatCount(rules.length),
     Groups: formatCount(groups.length),
   };
-  const filter = { text: param("find"), state: param("state"), group: param("group"), labels: paramList("label") };
   return (
-    <div class="stack alerts">
+    <div class="stack">
       {failing > 0 && (
         <Notice tone="bad">
           <p>
@@ -56,32 +79,25 @@ function Status({ groups, canNotify }: { groups: Group[]; canNotify: boolean }) 
           </p>
         </Notice>
       )}
-      {!canNotify && rules.some(({ rule }) => rule.alerts) && <NoAlertmanager />}
       <Stats items={totals} />
-      <Controls filter={filter} />
+      <FilterControls>
+        <Select
+          label="State"
+          value={param("state")}
+          options={STATE_OPTIONS}
+          onChange={(state) => setParams({ state })}
+        />
+      </FilterControls>
       <section class="panel" aria-label={TABS[currentTab(TABS)]}>
-        <CurrentTable filter={filter} rules={rules} alerts={alerts} />
+        <CurrentTable rules={rules} alerts={alerts} />
       </section>
     </div>
   );
 }
 
-function Controls({ filter: { text, state, group, labels } }: { filter: Filter }) {
-  return (
-    <div class="row">
-      <Tabs tabs={TABS} />
-      <SearchBox label="Search names, labels and text" value={text} onInput={(find) => replaceParams({ find })} />
-      <Select label="State" value={state} options={STATE_OPTIONS} onChange={(state) => setParams({ state })} />
-      {group && <Chip text={group} onRemove={() => setParams({ group: "" })} />}
-      {labels.map((pair) => (
-        <Chip text={pair} onRemove={() => setParams({ label: labels.filter((other) => other !== pair) })} />
-      ))}
-    </div>
-  );
-}
-
-function CurrentTable({ filter, rules, alerts }: { filter: Filter; rules: RuleRow[]; alerts: AlertRow[] }) {
+function CurrentTable({ rules, alerts }: { rules: RuleRow[]; alerts: AlertRow[] }) {
   const tab = currentTab(TABS);
+  const filter = currentFilter();
   const noMatch = (
     <Empty title={`No ${tab} match`}>
       <a href={pageLink("alerts", { tab })}>Remove the filters</a>
@@ -89,6 +105,14 @@ function CurrentTable({ filter, rules, alerts }: { filter: Filter; rules: RuleRo
   );
   if (tab === "alerts") {
     const rows = alerts.filter((row) => matches(filter, row));
+    // A notification is often opened after its alert has resolved.
+    if (filter.alertname && !alerts.some(({ rule }) => rule.name === filter.alertname)) {
+      return (
+        <Empty title={`${filter.alertname} is not firing`}>
+          <a href={viewLink({ tab: "history" })}>Show its history</a>
+        </Empty>
+      );
+    }
     return rows.length === 0 && alerts.length > 0 ? noMatch : <AlertTable rows={rows} />;
   }
   const rows = rules.filter((row) => matches(filter, row));

@@ -4,6 +4,7 @@ import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
 import { Empty } from "../../components/states";
 import { tenant, token } from "../../state/credentials";
+import { pageLink } from "../../state/router";
 
 const EXAMPLE = `groups:
   - name: logs
@@ -25,8 +26,8 @@ export function NoRules() {
   return (
     <div class="stack">
       <Empty title="This tenant has no rules">
-        Select <Icon name="bell" /> Create alert below any chart, or load a rule file in Prometheus' format, with
-        PromQL, LogQL or TraceQL expressions.
+        Select Add alerts on the page of a <a href={pageLink("services")}>service</a>, or <Icon name="bell" /> Create
+        alert below any chart. Or load a rule file in Prometheus' format, with PromQL, LogQL or TraceQL expressions.
       </Empty>
       {Object.entries(steps).map(([title, text]) => (
         <Panel title={title} actions={<CopyButton text={text} label="Copy" />}>

@@ -12,6 +12,9 @@ import { AlertDialog } from "./AlertDialog";
 import { draftFromRule } from "./draft";
 import type { RuleRow } from "./rows";
 
+/** The expression of the rule that records the anomalies. It is not a query, so only its result has a graph. */
+const BUILT_IN_EXPRESSION = "anomalies()";
+
 /** Kept outside of the rows, whose order changes with the states of the rules. */
 const task = signal<{ kind: "edit" | "delete"; rule: Rule } | undefined>(undefined);
 const close = () => void (task.value = undefined);
@@ -29,8 +32,9 @@ export const QUERY_COLUMN: Column<RuleRow> = {
 function GraphLink({ rule }: { rule: Rule }) {
   // TraceQL aggregates over the step, so a threshold means the same only if the step is the rule's range.
   const step = rule.range ? durationLiteral(rule.range * SECOND) : undefined;
+  const query = rule.query === BUILT_IN_EXPRESSION ? rule.name : rule.query;
   return (
-    <a href={queryLink(rule, { step })} title={rule.query}>
+    <a href={queryLink({ ...rule, query }, { step })} title={rule.query}>
       Graph
     </a>
   );

@@ -1,11 +1,13 @@
 // The elements that the tables and dialogs of alerts share.
 import { Badge, type Tone } from "../../components/display";
-import { Notice } from "../../components/states";
 import { Highlight } from "../../components/text";
 import { formatAge, formatTime } from "../../model/format";
 import type { Labels } from "../../model/series";
+import { SECOND } from "../../model/time";
 import { param, paramList, viewLink } from "../../state/router";
 import { labelPairs, type State } from "./rows";
+
+export const POLL_INTERVAL = 10 * SECOND;
 
 const TONES: Partial<Record<State, Tone>> = { failing: "bad", firing: "bad", pending: "warning", inactive: "good" };
 
@@ -39,14 +41,5 @@ export function age(time: string) {
     <time dateTime={time} title={formatTime(time)}>
       {formatAge(Date.now() - Date.parse(time))}
     </time>
-  );
-}
-
-export function NoAlertmanager() {
-  return (
-    <Notice tone="warning">
-      <strong>No Alertmanager is configured.</strong> Alerts appear only in the console. To send notifications, set{" "}
-      <code>rules.alertmanagers</code> on the fronts, or pass <code>--alertmanager</code> to <code>oteld dev</code>.
-    </Notice>
   );
 }

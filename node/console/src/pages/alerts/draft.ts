@@ -1,6 +1,14 @@
 // The contents of the alert form, and their conversion from charts and rules and back to a rule.
 import type { Rule, RuleDefinition } from "../../api/rules";
-import { buildExpression, commonRange, parseExpression, type Condition } from "../../model/alert";
+import {
+  buildExpression,
+  commonRange,
+  isRateOrCount,
+  parseExpression,
+  templateText,
+  withoutGroups,
+  type Condition,
+} from "../../model/alert";
 import { shortenName } from "../../model/board";
 import type { Labels } from "../../model/series";
 import { durationLiteral, selectedService, type Source } from "../../model/source";
@@ -16,6 +24,8 @@ export interface Draft {
   source: Source;
   unit: string;
   operator: Condition["operator"];
+  /** Applies only to an alert below a threshold. */
+  isGapZero: boolean;
   /** In the unit of the query. Absent until the user enters one. */
   threshold?: number;
   /** The period that one evaluation aggregates. */
@@ -26,17 +36,20 @@ export interface Draft {
   annotations: Labels;
 }
 
-export function draftFromChart({ title, source, unit = "" }: ChartSubject): Draft {
+export function draftFromChart(chart: ChartSubject): Draft {
+  const { title, unit = "", query } = { ...chart, ...chart.source, ...chart.source.alert };
+  const source = { language: chart.source.language, query };
   const service = selectedService(source.query);
   return {
     name: shortenName(service && !title.includes(service) ? `${title} of ${service}` : title),
     source,
     unit,
     operator: ">",
+    isGapZero: isRateOrCount(source),
     window: windowOf(source.query),
     hold: MINUTE,
-    // An aggregation drops the service, by which an alert links to logs and traces. Labels are templates.
-    labels: { severity: "warning", ...(service && !service.includes("{{") && { service_name: service }) },
+    // An aggregation drops the service, by which an alert links to logs and traces.
+    labels: { severity: "warning", ...(service && { service_name: templateText(service) }) },
     annotations: {},
   };
 }
@@ -55,6 +68,7 @@ export function draftFromRule({ name, language, query, range, duration = 0, labe
     unit,
     operator,
     threshold,
+    isGapZero: operator === "<" ? Boolean(parsed.isGapZero) : isRateOrCount(source),
     window,
     hold: duration * SECOND,
     labels,
@@ -67,6 +81,18 @@ function windowOf(query: string): number {
   return parseDuration(range) ?? (Number(/^(\d+)ms$/.exec(range)?.[1]) || WINDOW_DEFAULT);
 }
 
+/** Returns the only possible treatment of gaps, or nothing if the user has a choice. */
+export function fixedGapIsZero({ source, operator }: Draft): boolean | undefined {
+  if (operator === ">") return false;
+  if (source.language !== "traceql") return undefined;
+  if (!isRateOrCount(source)) return false;
+  return withoutGroups(source.query) === source.query ? true : undefined;
+}
+
+export function countsGapAsZero(draft: Draft): boolean {
+  return fixedGapIsZero(draft) ?? draft.isGapZero;
+}
+
 /** `query` is that of the draft, with its window and selected series. */
 export function toRule(draft: Draft, query: string, threshold: number): RuleDefinition {
   const { source, operator, unit, labels, annotations } = draft;
@@ -74,7 +100,7 @@ export function toRule(draft: Draft, query: string, threshold: number): RuleDefi
   const isGenerated = annotations.summary?.startsWith(SUMMARY_PREFIX) ?? true;
   return {
     language: source.language,
-    expr: buildExpression({ ...source, query }, { operator, threshold }),
+    expr: buildExpression({ ...source, query }, { operator, threshold, isGapZero: countsGapAsZero(draft) }),
     for: draft.hold > 0 ? durationLiteral(draft.hold) : undefined,
     range: source.language === "traceql" ? durationLiteral(draft.window) : undefined,
     labels,
@@ -86,7 +112,7 @@ export function toRule(draft: Draft, query: string, threshold: number): RuleDefi
   };
 }
 
-function valueTemplate(unit: string): string {
+export function valueTemplate(unit: string): string {
   if (unit.endsWith(PER_SECOND)) return valueTemplate(unit.slice(0, -PER_SECOND.length)) + PER_SECOND;
   if (unit === "seconds") return "{{ humanizeDuration $value }}";
   if (unit === "ratio") return "{{ humanizePercentage $value }}";

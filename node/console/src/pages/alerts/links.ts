@@ -28,7 +28,12 @@ export function alertLinks({ alert, rule }: AlertRow): Record<string, string | u
     if (service) return pageLink(page, { text: formatChoices({ service }), ...period });
     return q && otherSignalLink(own, { ...EMPTY_SEARCH, q, text }, period);
   }
-  return { Logs: link("logs"), Traces: link("spans"), Service: service && serviceLink(service, period) };
+  return {
+    SLO: alert.labels.slo && pageLink("slos", { name: alert.labels.slo }),
+    Logs: link("logs"),
+    Traces: link("spans"),
+    Service: service && serviceLink(service, period),
+  };
 }
 
 /** The label can also come from an attribute, such as `span.status`. */

@@ -40,7 +40,7 @@ export function alertRows(rules: RuleRow[]): AlertRow[] {
     );
 }
 
-export function serviceOf({ labels }: Alert): string | undefined {
+export function serviceOf({ labels }: { labels: Labels }): string | undefined {
   return labels.service_name || labels.service;
 }
 
@@ -58,6 +58,8 @@ export interface Filter {
   text: string;
   state: string;
   group: string;
+  /** The exact name of an alert, as in the links of notifications. */
+  alertname: string;
   /** Each is `name=value`. */
   labels: string[];
 }
@@ -65,6 +67,7 @@ export interface Filter {
 /** A rule also matches if one of its alerts does. */
 export function matches(filter: Filter, { group, rule, alert }: RuleRow & { alert?: Alert }): boolean {
   if (filter.group && filter.group !== groupKey(group)) return false;
+  if (filter.alertname && filter.alertname !== rule.name) return false;
   if (!alert && rule.alerts?.some((alert) => matches(filter, { group, rule, alert }))) return true;
 
   const states: string[] = alert ? [alert.state, rule.health === "err" ? "failing" : ""] : [stateOf(rule)];

@@ -3,28 +3,38 @@ import { useLayoutEffect, useState } from "preact/hooks";
 import { changeBoard, isBoard, savedItems, type Saved } from "../../api/saved";
 import { serviceNames } from "../../api/services";
 import { IconButton, Toggle } from "../../components/controls";
-import { FormDialog, RenameDialog, useWrite, WriteFailure } from "../../components/forms";
+import { FormDialog, useWrite, WriteFailure } from "../../components/forms";
 import { Page } from "../../components/layout";
 import { ServiceSelect } from "../../components/ServiceSelect";
 import { Empty, Result } from "../../components/states";
 import { TimeControls } from "../../components/TimeControls";
-import { movePanel, removePanel, renamePanel, type Board, type PanelPosition } from "../../model/board";
-import { usesService } from "../../model/source";
+import {
+  addPanel,
+  hasServiceVariable,
+  movePanel,
+  removePanel,
+  replacePanel,
+  type Board,
+  type PanelPosition,
+} from "../../model/board";
 import { parseDuration } from "../../model/time";
 import { DEFAULT_RANGE, range, rangeText } from "../../state/range";
 import { pageLink, param, replaceParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { ItemActions } from "./ItemActions";
+import { PanelDialog } from "./PanelDialog";
 import { PanelView } from "./PanelView";
 
 export function BoardPage({ name }: { name: string }) {
   const result = useQuery(savedItems());
   const item = result.data?.filter(isBoard).find((item) => item.name === name);
-  // The range belongs in the URL, from which the time controls and links take it.
-  const missingRange = param("range") ? undefined : item?.document.range;
+  // The defaults belong in the URL, from which the controls and links take them. Once it has a range, an absent
+  // service means all services.
+  const defaults = param("range") ? undefined : item?.document;
   useLayoutEffect(() => {
-    if (missingRange) replaceParams({ range: missingRange });
-  }, [missingRange]);
+    if (defaults)
+      replaceParams({ range: defaults.range || DEFAULT_RANGE, service: param("service") || defaults.service });
+  }, [defaults]);
 
   const parent = { title: "Boards", href: pageLink("boards") };
   const notFound = (
@@ -34,7 +44,7 @@ export function BoardPage({ name }: { name: string }) {
   );
   return (
     <Page title={name} parent={parent} actions={<TimeControls />} canSave={false}>
-      <Result of={result}>{() => (item ? !missingRange && <Content item={item} /> : notFound)}</Result>
+      <Result of={result}>{() => (item ? !defaults && <Content item={item} /> : notFound)}</Result>
     </Page>
   );
 }
@@ -42,11 +52,13 @@ export function BoardPage({ name }: { name: string }) {
 function Content({ item }: { item: Saved<Board> }) {
   const { name, document: board } = item;
   const [isEditing, setEditing] = useState(false);
-  const [task, setTask] = useState<PanelPosition & { kind: "rename" | "remove" }>();
+  const [task, setTask] = useState<(PanelPosition & { kind: "edit" | "remove" }) | { kind: "add" }>();
   const { error, run } = useWrite();
   const close = () => setTask(undefined);
   const change = (apply: (board: Board) => Board) => changeBoard(name, apply);
-  const hasVariable = board.panels.some(({ query }) => usesService(query));
+  const hasVariable = hasServiceVariable(board);
+  const service = hasVariable ? param("service") : "";
+  const isOtherService = hasVariable && service !== (board.service ?? "");
   const isOtherRange = parseDuration(rangeText.value) && rangeText.value !== (board.range ?? DEFAULT_RANGE);
 
   function controls(position: PanelPosition) {
@@ -57,7 +69,7 @@ function Content({ item }: { item: Saved<Board> }) {
         {position.index < board.panels.length - 1 && (
           <IconButton icon="right" label="Move later" onClick={() => move(1)} />
         )}
-        <IconButton icon="edit" label="Rename the panel" onClick={() => setTask({ kind: "rename", ...position })} />
+        <IconButton icon="edit" label="Edit the panel" onClick={() => setTask({ kind: "edit", ...position })} />
         <IconButton icon="trash" label="Remove the panel" onClick={() => setTask({ kind: "remove", ...position })} />
       </div>
     );
@@ -75,6 +87,19 @@ function Content({ item }: { item: Saved<Board> }) {
               Open with the last {rangeText.value}
             </button>
           )}
+          {isEditing && isOtherService && (
+            <button
+              class="button"
+              onClick={() => run(() => change((old) => ({ ...old, service: service || undefined })))}
+            >
+              Open with {service || "all services"}
+            </button>
+          )}
+          {isEditing && (
+            <button class="button" onClick={() => setTask({ kind: "add" })}>
+              Add a panel
+            </button>
+          )}
           <Toggle isOn={isEditing} onChange={setEditing}>
             Edit panels
           </Toggle>
@@ -88,16 +113,18 @@ function Content({ item }: { item: Saved<Board> }) {
           <PanelView
             key={keys[index]}
             panel={panel}
-            service={hasVariable ? param("service") : ""}
+            service={service}
             controls={isEditing ? controls({ panel, index }) : undefined}
           />
         ))}
       </div>
-      {task?.kind === "rename" && (
-        <RenameDialog
-          title="Rename the panel"
-          name={task.panel.title}
-          onRename={(title) => change((current) => renamePanel(current, task, title))}
+      {task?.kind === "add" && (
+        <PanelDialog onSave={(panel) => change((current) => addPanel(current, panel))} onClose={close} />
+      )}
+      {task?.kind === "edit" && (
+        <PanelDialog
+          panel={task.panel}
+          onSave={(panel) => change((current) => replacePanel(current, task, panel))}
           onClose={close}
         />
       )}

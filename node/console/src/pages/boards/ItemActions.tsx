@@ -2,6 +2,7 @@
 import { useState } from "preact/hooks";
 import { isBoard, remove, rename, type Saved } from "../../api/saved";
 import { IconButton } from "../../components/controls";
+import { download } from "../../components/download";
 import { FormDialog, RenameDialog } from "../../components/forms";
 import { checkName } from "../../model/board";
 import { plural } from "../../model/format";
@@ -27,7 +28,7 @@ export function ItemActions({ item, onMoved }: ItemActionsProps) {
   return (
     <div class="icon-row">
       <IconButton icon="edit" label={`Rename ${item.name}`} onClick={() => setTask({ kind: "rename", target: item })} />
-      {isBoard(item) && <IconButton icon="download" label={`Export ${item.name}`} onClick={() => download(item)} />}
+      {isBoard(item) && <IconButton icon="download" label={`Export ${item.name}`} onClick={() => exportBoard(item)} />}
       <IconButton
         icon="trash"
         label={`Delete ${item.name}`}
@@ -54,8 +55,6 @@ export function ItemActions({ item, onMoved }: ItemActionsProps) {
   );
 }
 
-function download({ name, document: board }: Saved) {
-  const href = URL.createObjectURL(new Blob([`${JSON.stringify(board, null, 2)}\n`], { type: "application/json" }));
-  Object.assign(document.createElement("a"), { href, download: `${name}.json` }).click();
-  URL.revokeObjectURL(href);
+function exportBoard({ name, document: board }: Saved) {
+  download(`${name}.json`, `${JSON.stringify(board, null, 2)}\n`);
 }

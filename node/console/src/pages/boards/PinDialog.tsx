@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { changeBoard, isBoard, savedItems } from "../../api/saved";
 import type { Option } from "../../components/controls";
 import { FormDialog, SelectField, TextField } from "../../components/forms";
-import { addPanel, checkName, EMPTY_BOARD, shortenName, type BoardPanel } from "../../model/board";
+import { addPanel, checkName, EMPTY_BOARD, hasServiceVariable, shortenName, type BoardPanel } from "../../model/board";
 import { selectedService, selectsAllServices, withServiceVariable } from "../../model/source";
 import { parseDuration } from "../../model/time";
 import { closeDialog, type ChartSubject } from "../../state/dialog";
@@ -16,9 +16,10 @@ const NEW_BOARD: Option = ["", "New board"];
 /** Charts are usually pinned in a row, to the same board. */
 let recentBoard = "";
 
-export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit } }: { chart: ChartSubject }) {
+export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit, plot } }: { chart: ChartSubject }) {
   const saved = useQuery(savedItems());
-  const boards = (saved.data ?? []).filter(isBoard).map(({ name }) => name);
+  const items = (saved.data ?? []).filter(isBoard);
+  const boards = items.map(({ name }) => name);
   const [choice, setChoice] = useState<string>();
   const [newName, setNewName] = useState("My board");
   const [typedTitle, setTitle] = useState<string>();
@@ -29,9 +30,15 @@ export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit }
   const query = search ?? source.query;
   const service = selectedService(query);
   const scope = service ?? (selectsAllServices(query) ? "all services" : undefined);
-  const title = typedTitle ?? shortenName(search ? suggestedTitle.replace(" over time", "") : suggestedTitle);
+  const baseTitle = typedTitle ?? (search ? suggestedTitle.replace(" over time", "") : suggestedTitle);
   // A title that names the service would be wrong for another one.
-  const wantsVariable = variableChoice ?? !(service && title.includes(service));
+  const namesService = service !== undefined && baseTitle.includes(service);
+  // By default, the panel shows on the board what it shows here.
+  const target = items.find(({ name }) => name === board)?.document;
+  const opensWithOther = target !== undefined && hasServiceVariable(target) && target.service !== service;
+  const wantsVariable = variableChoice ?? !(namesService || opensWithOther);
+  const prefix = service && !wantsVariable && !namesService ? `${service}: ` : "";
+  const title = typedTitle ?? shortenName(prefix + baseTitle);
 
   async function submit() {
     const name = board || checkName(newName);
@@ -42,11 +49,16 @@ export function PinDialog({ chart: { title: suggestedTitle, source, bars, unit }
       query: hasVariable ? withServiceVariable(query) : query,
       display: search ? "list" : bars ? "bars" : "lines",
       unit: (!search && unit) || undefined,
+      ...(!search && plot && { legend: plot.name, color: plot.color }),
       // The current view would not follow the board's service.
       link: hasVariable ? undefined : storedLink({ range: "" }),
     };
     const range = parseDuration(rangeText.value) ? rangeText.value : undefined;
-    await changeBoard(name, (current) => addPanel(current, panel), board ? undefined : { ...EMPTY_BOARD, range });
+    await changeBoard(
+      name,
+      (current) => addPanel(current, panel, service),
+      board ? undefined : { ...EMPTY_BOARD, range },
+    );
     recentBoard = name;
     return (
       <p>

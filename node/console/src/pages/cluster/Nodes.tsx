@@ -24,6 +24,7 @@ export function Nodes({ status: { nodes, meta } }: { status: ClusterStatus }) {
       ),
     },
     { title: "Zone", cell: ({ zone }) => zone ?? ABSENT, order: ({ zone }) => zone ?? "" },
+    { title: "Version", cell: ({ version }) => version ?? ABSENT, order: ({ version }) => version ?? "" },
     { title: "Address", cell: ({ address }) => <code class="muted">{address}</code> },
     numberColumn("Shards", (node) => node.shards),
     numberColumn("Ingest", (node) => node.ingest_items_per_second, formatRate),

@@ -2,15 +2,20 @@
 import { Fragment } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import type { LogLine } from "../../api/logs";
+import { Toggle } from "../../components/controls";
 import { Highlight } from "../../components/text";
 import { formatPreciseTime } from "../../model/format";
 import { matchingFields } from "../../model/line";
 import { toMillis } from "../../model/time";
+import { param, replaceParams } from "../../state/router";
 import { Level } from "./Level";
 import { LineDetails } from "./LineDetails";
 
 /** More than fits in a row. It keeps huge lines out of the layout until they are expanded. */
 const PREVIEW_LENGTH_MAX = 500;
+
+/** The same limit, if the lines wrap. */
+const WRAPPED_LENGTH_MAX = 4000;
 
 interface LogTableProps {
   lines: LogLine[];
@@ -20,6 +25,18 @@ interface LogTableProps {
   /** The id of the expanded line, or the empty string. */
   openId: string;
   onOpen(id: string): void;
+}
+
+function isWrapping(): boolean {
+  return param("wrap") !== "";
+}
+
+export function WrapToggle() {
+  return (
+    <Toggle isOn={isWrapping()} onChange={(isOn) => replaceParams({ wrap: isOn ? 1 : "" })}>
+      Wrap lines
+    </Toggle>
+  );
 }
 
 export function LogTable({ lines, columns, words, openId, onOpen }: LogTableProps) {
@@ -35,7 +52,7 @@ export function LogTable({ lines, columns, words, openId, onOpen }: LogTableProp
   }
   return (
     <div class="scroll">
-      <table ref={table} class="table log-table" aria-label="Log lines" onKeyDown={moveFocus}>
+      <table ref={table} class="table log-table" aria-label="Log lines" data-wrap={isWrapping()} onKeyDown={moveFocus}>
         <thead>
           <tr>
             <th>Time</th>
@@ -82,9 +99,11 @@ export function LogTable({ lines, columns, words, openId, onOpen }: LogTableProp
 
 /** The start of the text, and the fields that explain why the line matches. */
 function Preview({ line, words }: { line: LogLine; words: string[] }) {
+  const lengthMax = isWrapping() ? WRAPPED_LENGTH_MAX : PREVIEW_LENGTH_MAX;
   return (
     <>
-      <Highlight text={line.text.slice(0, PREVIEW_LENGTH_MAX)} match={words} />
+      <Highlight text={line.text.slice(0, lengthMax)} match={words} />
+      {line.text.length > lengthMax && "…"}
       {matchingFields(line.text, line.fields, words).map((field) => (
         <span class="muted">
           {" "}

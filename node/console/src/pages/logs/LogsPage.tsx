@@ -4,17 +4,20 @@ import { afterPrimary, primary } from "../../api/schedule";
 import { Chart } from "../../components/chart/Chart";
 import { Graph } from "../../components/chart/Graph";
 import { currentTab, Tabs } from "../../components/controls";
+import { CsvButton } from "../../components/download";
+import { ChartedField, chartedField } from "../../components/facets";
 import { Page, Panel } from "../../components/layout";
 import { NoMatches } from "../../components/search/NoMatches";
 import { SearchView } from "../../components/search/SearchView";
 import { Empty, Result, Skeleton } from "../../components/states";
 import { TimeControls } from "../../components/TimeControls";
-import { formatCount, formatDuration } from "../../model/format";
+import { recordRows } from "../../model/csv";
+import { formatCount, formatDuration, plural } from "../../model/format";
 import { isMetricQuery } from "../../model/logql";
-import { plotsByLevel } from "../../model/plots";
+import { plotsOfCounts } from "../../model/plots";
 import type { Search } from "../../model/search";
 import { bucketGrid, sampleGrid } from "../../model/series";
-import { encodeRange, toMillis } from "../../model/time";
+import { encodeRange, formatUnixNano, toMillis } from "../../model/time";
 import { range } from "../../state/range";
 import { param, replaceParams, viewLink } from "../../state/router";
 import { currentWords } from "../../state/search";
@@ -22,7 +25,7 @@ import { useQuery } from "../../state/useQuery";
 import { currentColumns } from "./columns";
 import { Fields } from "./Fields";
 import { LiveTail } from "./LiveTail";
-import { LogTable } from "./LogTable";
+import { LogTable, WrapToggle } from "./LogTable";
 import { Patterns } from "./Patterns";
 import { SurroundingLines } from "./SurroundingLines";
 
@@ -96,11 +99,20 @@ function NoTail() {
 
 function Histogram({ query }: { query: string }) {
   const grid = bucketGrid(range.value, 120);
-  const result = useQuery(afterPrimary(logVolume(query, grid)));
+  const field = chartedField();
+  const result = useQuery(afterPrimary(logVolume(query, grid, field)));
   return (
-    <Panel title="Volume" note={`Lines per ${formatDuration(grid.step)}. Drag to zoom.`}>
+    <Panel title="Volume" note={`Lines per ${formatDuration(grid.step)}. Drag to zoom.`} actions={<ChartedField />}>
       <Result of={result}>
-        {(matrix) => <Chart label="Lines over time" matrix={matrix} toPlots={plotsByLevel} height={120} bars />}
+        {(matrix) => (
+          <Chart
+            label={`Lines${field ? ` by ${field}` : ""} over time`}
+            matrix={matrix}
+            toPlots={plotsOfCounts}
+            height={120}
+            bars
+          />
+        )}
       </Result>
     </Panel>
   );
@@ -111,6 +123,13 @@ function Lines({ lines, limit }: { lines: LogLine[]; limit: number }) {
   const olderRange = encodeRange({ start: range.value.start, end: oldest + 1 }, 1);
   return (
     <>
+      <div class="toolbar">
+        <span class="muted">{plural(lines.length, "line")}</span>
+        <div class="actions">
+          <WrapToggle />
+          <CsvButton subject="lines" rows={() => recordRows(["time", "message"], lines.map(toRecord))} />
+        </div>
+      </div>
       <LogTable
         lines={lines}
         columns={currentColumns()}
@@ -134,4 +153,8 @@ function Lines({ lines, limit }: { lines: LogLine[]; limit: number }) {
       )}
     </>
   );
+}
+
+function toRecord({ unixNano, text, fields }: LogLine) {
+  return { cells: [formatUnixNano(unixNano), text], fields };
 }

@@ -1,6 +1,6 @@
 // Compares the end of the time range with a baseline, and ranks the services that changed.
 import {
-  findAnomalies,
+  explainAnomalies,
   type Anomalies,
   type Evidence,
   type Period,
@@ -14,16 +14,15 @@ import { Notice, Result } from "../../components/states";
 import { numberColumn, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
 import { formatDuration, formatTime, plural } from "../../model/format";
-import { endingAt, MINUTE, parseDuration } from "../../model/time";
+import { endingAt, HOUR, MINUTE, parseDuration, type TimeRange } from "../../model/time";
 import { peerLink, serviceLink } from "../../state/links";
 import { range } from "../../state/range";
 import { param, setParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { EVIDENCE_TITLES, formatMeasure, likelyCause, loggedPart } from "./evidence";
 import { Examples } from "./Examples";
-import { SharedTraits, type Periods } from "./SharedTraits";
+import { SharedTraits } from "./SharedTraits";
 import { OVERFLOW } from "./topology";
-import { affectedSpans } from "./traits";
 
 const WINDOWS: Option[] = [
   ["", "The last 15 minutes of the range"],
@@ -35,14 +34,13 @@ const BASELINES: Option[] = [
   ["7d", "A week earlier"],
 ];
 
-/** The number of services, and of anomalies per service, whose spans are compared. Each comparison scans twice. */
-const EXPLAINED_MAX = 3;
-
 export function AnomalyReport() {
   const { start, end } = range.value;
   const duration = param("window") ? end - start : Math.min(end - start, 15 * MINUTE);
   const shift = parseDuration(param("baseline"));
-  const result = useQuery(findAnomalies(endingAt(end, duration), shift ? endingAt(end - shift, duration) : undefined));
+  const result = useQuery(
+    explainAnomalies(endingAt(end, duration), shift ? endingAt(end - shift, duration) : undefined),
+  );
   return (
     <>
       <div class="row">
@@ -58,12 +56,12 @@ export function AnomalyReport() {
         {(anomalies) => (
           <div class="stack">
             <Conclusion anomalies={anomalies} />
-            {anomalies.services.map((suspect, index) => (
+            {anomalies.services.map((suspect) => (
               <SuspectPanel
                 key={`${suspect.is_peer} ${suspect.service}`}
                 suspect={suspect}
                 isCause={suspect === likelyCause(anomalies)}
-                periods={index < EXPLAINED_MAX ? periodsOf(anomalies) : undefined}
+                shown={shownRange(anomalies)}
               />
             ))}
             {anomalies.repeated_calls.length > 0 && (
@@ -97,27 +95,26 @@ function Conclusion({ anomalies }: { anomalies: Anomalies }) {
   );
 }
 
-function periodsOf({ window, baseline }: Anomalies): Periods {
-  const parse = ({ start, end }: Period) => ({ start: Date.parse(start), end: Date.parse(end) });
-  return { window: parse(window), baseline: parse(baseline) };
+/** Returns the window with up to an hour before it, in which the spans of an anomaly stand out. */
+function shownRange({ window, baseline }: Anomalies): TimeRange {
+  const start = Date.parse(window.start);
+  return { start: Math.min(start, Math.max(Date.parse(baseline.start), start - HOUR)), end: Date.parse(window.end) };
 }
 
 interface SuspectPanelProps {
   suspect: Suspect;
   isCause: boolean;
-  /** If given, the panel says what the affected spans have in common. */
-  periods?: Periods;
+  /** The time range of the links to the affected spans. */
+  shown: TimeRange;
 }
 
-function SuspectPanel({ suspect, isCause, periods }: SuspectPanelProps) {
+function SuspectPanel({ suspect, isCause, shown }: SuspectPanelProps) {
   const { service, is_peer: isPeer, score, evidence } = suspect;
-  const explained = evidence.filter((row) => row.is_anomaly && affectedSpans(suspect, row)).slice(0, EXPLAINED_MAX);
   function subject(row: Evidence) {
-    const spans = explained.includes(row) && affectedSpans(suspect, row);
     return (
       <>
         <PatternText pattern={row.subject} />
-        {spans && periods && <SharedTraits key={`${row.kind} ${row.subject}`} {...spans} {...periods} />}
+        {row.spans && <SharedTraits spans={row.spans} shown={shown} />}
       </>
     );
   }
@@ -130,6 +127,7 @@ function SuspectPanel({ suspect, isCause, periods }: SuspectPanelProps) {
             {EVIDENCE_TITLES[row.kind]}
             {!row.is_anomaly && " (minor)"}
           </Badge>
+          {row.start && <div class="muted">since {formatTime(row.start)}</div>}
         </div>
       ),
     },

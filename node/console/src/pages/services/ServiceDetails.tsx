@@ -1,6 +1,6 @@
 // The requests, operations and neighbours of one service.
 import { useMemo } from "preact/hooks";
-import { requestHistory, versionHistory } from "../../api/history";
+import { requestHistory } from "../../api/history";
 import type { ServiceStatistics, SpanStatistics } from "../../api/services";
 import { tagValues } from "../../api/traces";
 import { Chart } from "../../components/chart/Chart";
@@ -8,9 +8,8 @@ import { Stats } from "../../components/display";
 import { Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
 import { ABSENT, formatCount, formatDuration } from "../../model/format";
-import { AMBER, BLUE, RED, TEAL, type Plot } from "../../model/plots";
-import { timestamps, type Matrix, type Series } from "../../model/series";
-import { DAY } from "../../model/time";
+import { BLUE, RED } from "../../model/plots";
+import { timestamps, type Matrix } from "../../model/series";
 import { range } from "../../state/range";
 import { viewLink } from "../../state/router";
 import { useQuery, type QueryState } from "../../state/useQuery";
@@ -18,15 +17,13 @@ import { PeerTable } from "./PeerTable";
 import { ServiceMap } from "./ServiceMap";
 import { ErrorRatio, OperationTable } from "./ServiceTable";
 import { buildTopology } from "./topology";
+import { Versions } from "./Versions";
 
 const CHART_PIXELS = 160;
 
 export function ServiceDetails({ service, result }: { service: string; result: QueryState<ServiceStatistics> }) {
-  // These run concurrently with the statistics.
+  // This runs concurrently with the statistics.
   const history = useQuery(requestHistory(service, range.value));
-  // Counting the versions scans spans, so long ranges omit it.
-  const isShort = range.value.end - range.value.start <= DAY;
-  const versions = useQuery(isShort ? versionHistory(service, range.value) : undefined);
   return (
     <Result of={result}>
       {({ services, dependencies }) =>
@@ -36,7 +33,7 @@ export function ServiceDetails({ service, result }: { service: string; result: Q
           <div class="stack">
             <Totals requests={services[0].requests} />
             <History result={history} />
-            <Versions result={versions} />
+            <Versions service={service} />
             <Panel
               title="Operations"
               note="The totals include all server, consumer and internal root spans, even long polls and streams."
@@ -101,27 +98,11 @@ function History({ result }: { result: QueryState<[Matrix, Matrix, Matrix]> }) {
             <RateChart name="failed requests" color={RED} matrix={errors} />
           </Panel>
           <Panel title="Duration">
-            <Chart
-              label="Duration percentiles"
-              matrix={duration}
-              height={CHART_PIXELS}
-              toPlots={plotsByQuantile}
-              unit="seconds"
-            />
+            <Chart label="Duration percentiles" matrix={duration} height={CHART_PIXELS} unit="seconds" />
           </Panel>
         </div>
       )}
     </Result>
-  );
-}
-
-/** Appears if several versions ran. */
-function Versions({ result }: { result: QueryState<Matrix> }) {
-  if (!result.data || result.data.series.length < 2) return null;
-  return (
-    <Panel title="Versions" note="Spans by service.version">
-      <Result of={result}>{(matrix) => <Chart label="Spans by version" matrix={matrix} height={90} bars />}</Result>
-    </Panel>
   );
 }
 
@@ -137,13 +118,4 @@ function RateChart({ name, color, matrix }: { name: string; color: string; matri
       unit="/s"
     />
   );
-}
-
-function plotsByQuantile(series: Series[]): Plot[] {
-  return series.map(({ labels, values, intervals }, index) => ({
-    name: `p${Math.round(Number(labels.p) * 100)}`,
-    color: [BLUE, TEAL][index] ?? AMBER,
-    values,
-    intervals,
-  }));
 }

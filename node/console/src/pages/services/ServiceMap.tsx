@@ -4,13 +4,15 @@ import type { Service, SpanStatistics } from "../../api/services";
 import { Toggle } from "../../components/controls";
 import { Icon } from "../../components/Icon";
 import { Panel } from "../../components/layout";
+import { numberColumn, Table, type Column } from "../../components/Table";
 import { useSize } from "../../components/useSize";
 import { formatCount, formatDuration, formatPercent, formatRate, optional, plural } from "../../model/format";
 import { peerLink, serviceLink } from "../../state/links";
 import { param, replaceParams } from "../../state/router";
 import { layOut, type ServiceGraph } from "./graph";
 import { errorRatio, isFailing } from "./health";
-import { createNode, PEER_TITLES, type MapNode, type Topology } from "./topology";
+import { ErrorRatio } from "./ServiceTable";
+import { createNode, PEER_TITLES, type MapEdge, type MapNode, type Topology } from "./topology";
 
 /** A larger map is unreadable, and its layout blocks the page. */
 const SERVICES_MAX = 80;
@@ -18,6 +20,10 @@ const EDGES_MAX = 80;
 
 /** The share of the window's height that a fitted map can take. */
 const HEIGHT_SHARE_MAX = 0.78;
+
+/** In a narrower frame, a list of the calls replaces a map that would shrink below `READABLE_ZOOM_MIN`. */
+const NARROW_PIXELS = 600;
+const READABLE_ZOOM_MIN = 0.75;
 
 export function ServiceMap({ services, topology }: { services: Service[]; topology: Topology }) {
   const { width, height, isCompact, nodes, edges } = useMemo(() => {
@@ -28,14 +34,17 @@ export function ServiceMap({ services, topology }: { services: Service[]; topolo
     );
   }, [services, topology]);
   const frame = useRef<HTMLDivElement>(null);
-  const fit = Math.min(1, useSize(frame).width / width, (HEIGHT_SHARE_MAX * innerHeight) / height);
+  const frameWidth = useSize(frame).width;
+  const fit = Math.min(1, frameWidth / width, (HEIGHT_SHARE_MAX * innerHeight) / height);
   const isActualSize = param("map") === "actual";
+  const prefersList = frameWidth > 0 && frameWidth < NARROW_PIXELS && fit < READABLE_ZOOM_MIN && edges.length > 0;
+  const isList = prefersList && !isActualSize;
   const isTruncated = services.length > SERVICES_MAX || topology.edges.length > EDGES_MAX;
   const notes = [
     isTruncated && "Only the busiest services and calls are shown.",
     topology.hasFoldedPeers && "Rarely called peers are folded into one node per kind; the Peers table lists them.",
     "Red marks at least 1% errors.",
-    edges.some(({ edge }) => edge.isMessage) && "Dashed arrows are messages.",
+    !isList && edges.some(({ edge }) => edge.isMessage) && "Dashed arrows are messages.",
   ];
   const requestsOf = ({ kind, name }: MapNode) =>
     kind === "service" ? services.find((service) => service.name === name)?.requests : undefined;
@@ -45,15 +54,17 @@ export function ServiceMap({ services, topology }: { services: Service[]; topolo
       actions={
         fit < 1 && (
           <Toggle isOn={isActualSize} onChange={(isOn) => replaceParams({ map: isOn ? "actual" : "" })}>
-            Actual size
+            {prefersList ? "Show as a map" : "Actual size"}
           </Toggle>
         )
       }
       note={notes.filter(Boolean).join(" ")}
     >
       <div ref={frame} class="scroll">
+        {isList && <Calls edges={edges.map(({ edge }) => edge)} />}
         <div
           class="service-map"
+          hidden={isList}
           data-compact={isCompact}
           style={{ zoom: isActualSize ? 1 : fit, width: `${width}px`, height: `${height}px` }}
         >
@@ -80,6 +91,34 @@ export function ServiceMap({ services, topology }: { services: Service[]; topolo
       </div>
     </Panel>
   );
+}
+
+/** The calls that fail most often come first. */
+function Calls({ edges }: { edges: MapEdge[] }) {
+  const outcomes = ({ calls, errors }: MapEdge) => ({ count: calls, errors });
+  const columns: Column<MapEdge>[] = [
+    {
+      title: "Call",
+      kind: "wide",
+      cell: ({ from, to, isMessage }) => (
+        <p>
+          <NodeName {...from} /> → <NodeName {...to} /> {isMessage && <small>messages</small>}
+        </p>
+      ),
+    },
+    numberColumn("Rate", ({ rate }) => rate, formatRate),
+    {
+      ...numberColumn<MapEdge>("Errors", (edge) => errorRatio(outcomes(edge))),
+      cell: (edge) => <ErrorRatio of={outcomes(edge)} />,
+    },
+  ];
+  const rows = edges.toSorted((a, b) => errorRatio(outcomes(b)) - errorRatio(outcomes(a)) || b.calls - a.calls);
+  return <Table name="Calls" columns={columns} rows={rows} pageSize={10} />;
+}
+
+function NodeName({ name, kind, isGroup }: MapNode) {
+  if (kind === "user") return <>External callers</>;
+  return isGroup ? <>{name}</> : <a href={kind === "service" ? serviceLink(name) : peerLink(name, kind)}>{name}</a>;
 }
 
 function Edge({ edge: { from, to, isMessage, calls, errors, rate }, path, label }: ServiceGraph["edges"][number]) {

@@ -10,7 +10,9 @@ import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
 import { range } from "../../state/range";
 import { pageLink, param } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { AddAlertsButton } from "../alerts/UsualAlertsDialog";
 import { ProblemHint, problemsInRange } from "../senders/ProblemHint";
+import { AddSloButton } from "../slos/SloDialog";
 import { AnomalyReport } from "./AnomalyReport";
 import { ErrorGroups } from "./ErrorGroups";
 import { PeerTable } from "./PeerTable";
@@ -90,6 +92,8 @@ function ServicePage({ service }: { service: string }) {
           <LinkButton icon="metrics" href={pageLink("metrics", { service })}>
             Metrics
           </LinkButton>
+          <AddAlertsButton service={service} />
+          <AddSloButton service={service} />
         </div>
       </div>
       {tab === "errors" ? <ErrorGroups service={service} /> : <ServiceDetails service={service} result={result} />}

@@ -5,9 +5,11 @@ import { formatCount, formatDuration } from "../../model/format";
 export const EVIDENCE_TITLES: Record<Evidence["kind"], string> = {
   local_latency: "Slower operation",
   call_latency: "Slower call",
+  request_latency: "Slower requests",
   failures: "More failures",
   error_logs: "More error logs",
   missing_calls: "Missing calls",
+  missing_requests: "No longer called",
   missing_spans: "Stopped reporting",
 };
 
@@ -17,7 +19,7 @@ export function likelyCause(anomalies: Anomalies): Suspect | undefined {
 }
 
 export function formatMeasure(kind: Evidence["kind"], value: number): string {
-  return kind === "local_latency" || kind === "call_latency" ? formatDuration(value) : formatCount(value);
+  return kind.endsWith("_latency") ? formatDuration(value) : formatCount(value);
 }
 
 export function describeChange({ kind, expected, observed }: Evidence): string {

@@ -6,12 +6,12 @@ import { traceSpans } from "../../api/traces";
 import { SearchBox, Toggle } from "../../components/controls";
 import { Panel } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
-import { formatDuration, formatTime, plural } from "../../model/format";
+import { formatCount, formatDuration, formatTime, plural } from "../../model/format";
 import { traceComparisonLink, traceLink } from "../../state/links";
 import { param, replaceParams, setParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { AlignedTable, formatChange } from "./AlignedTable";
-import { alignTraces, durationChange, selfTimeChange, type AlignedSpan } from "./alignment";
+import { alignTraces, durationChange, operationChanges, type AlignedSpan, type OperationChange } from "./alignment";
 import { buildTree, withAncestors, type TraceTree } from "./tree";
 
 /** A duration differs if it changes by this share of the longer trace. */
@@ -74,10 +74,9 @@ function Differences({ own, other }: { own: TraceTree; other: TraceTree }) {
 function Summary({ own, other, rows }: { own: TraceTree; other: TraceTree; rows: AlignedSpan[] }) {
   const [ownId = "", otherId = ""] = [own, other].map(({ nodes }) => nodes[0]?.span.trace_id);
   const change = own.durationMs - other.durationMs;
-  const [greatest] = rows
-    .map((row) => ({ span: row.node.span, change: selfTimeChange(row) }))
-    .filter((row) => row.change * change > 0)
-    .sort((a, b) => Math.abs(b.change) - Math.abs(a.change));
+  const [greatest] = operationChanges(rows)
+    .filter(({ changeMs }) => changeMs * change > 0)
+    .sort((a, b) => Math.abs(b.changeMs) - Math.abs(a.changeMs));
   const onlyOwn = rows.filter((row) => !row.other).length;
   const onlyOther = rows.filter((row) => !row.own).length;
   return (
@@ -90,9 +89,9 @@ function Summary({ own, other, rows }: { own: TraceTree; other: TraceTree; rows:
           <>
             The greatest part of the difference is in{" "}
             <strong>
-              {greatest.span.service}: {greatest.span.name}
+              {greatest.service}: {greatest.name}
             </strong>{" "}
-            ({formatChange(greatest.change)}).{" "}
+            ({describeChange(greatest)}).{" "}
           </>
         )}
         {onlyOwn > 0 && `Only in this trace: ${plural(onlyOwn, "span")}. `}
@@ -104,4 +103,13 @@ function Summary({ own, other, rows }: { own: TraceTree; other: TraceTree; rows:
       </a>
     </div>
   );
+}
+
+/** Says why the change differs from that in a row of the table, which is of one whole span. */
+function describeChange({ changeMs, ownCalls, otherCalls, hasChildren }: OperationChange): string {
+  const calls =
+    ownCalls === otherCalls
+      ? ownCalls > 1 && `in ${plural(ownCalls, "call")}`
+      : `in ${plural(ownCalls, "call")} instead of ${formatCount(otherCalls)}`;
+  return [formatChange(changeMs), calls].filter(Boolean).join(" ") + (hasChildren ? ", without child spans" : "");
 }

@@ -1,11 +1,12 @@
 // One trace: its waterfall, its logs, similar traces, and its differences from another.
 import { map } from "../../api/http";
 import { traceSpans } from "../../api/traces";
-import { CopyButton, currentTab, Tabs } from "../../components/controls";
+import { CopyButton, currentTab, IconButton, Tabs } from "../../components/controls";
 import { Badge } from "../../components/display";
+import { download } from "../../components/download";
 import { Page, Panel } from "../../components/layout";
 import { Notice, Result } from "../../components/states";
-import { formatCount, formatDuration, formatTimestamp, plural } from "../../model/format";
+import { formatCount, formatDuration, formatTimestamp, formatValue, plural } from "../../model/format";
 import { pageLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { SimilarTraces } from "./SimilarTraces";
@@ -19,6 +20,7 @@ const TABS = { waterfall: "Waterfall", logs: "Logs", similar: "Similar traces", 
 export function TracePage({ traceId }: { traceId: string }) {
   const result = useQuery(map(traceSpans(traceId), buildTree));
   const root = result.data?.nodes[0]?.span;
+  const spans = result.data?.nodes.map(({ span }) => span);
   return (
     <Page
       title={root ? `${root.service}: ${root.name}` : "Trace"}
@@ -27,6 +29,13 @@ export function TracePage({ traceId }: { traceId: string }) {
         <>
           <code class="muted">{traceId}</code>
           <CopyButton label="Copy the trace id" text={traceId} />
+          {spans && (
+            <IconButton
+              icon="download"
+              label="Download the trace as JSON"
+              onClick={() => download(`${traceId}.json`, formatValue({ spans }))}
+            />
+          )}
         </>
       }
     >

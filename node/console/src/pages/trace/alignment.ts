@@ -1,6 +1,7 @@
 // Aligns the spans of two traces by their service, name and position in the tree. Nothing here recurses.
-import type { Attributes } from "../../api/traces";
+import type { Attributes, Span } from "../../api/traces";
 import { formatValue } from "../../model/format";
+import type { TimeRange } from "../../model/time";
 import type { SpanNode, TraceTree } from "./tree";
 
 /** A span of the trace, its counterpart in the other trace, or both. */
@@ -42,9 +43,12 @@ export function alignTraces(own: TraceTree, other: TraceTree): AlignedSpan[] {
   return rows;
 }
 
+function operation({ span }: SpanNode): string {
+  return JSON.stringify([span.service, span.name]);
+}
+
 /** Pairs the nth call of an operation with its nth call in the other trace. The order of calls may differ. */
 function pairSiblings(own: SpanNode[], other: SpanNode[]): Pair[] {
-  const operation = ({ span }: SpanNode) => JSON.stringify([span.service, span.name]);
   const candidates = new Map<string, Pair[]>();
   const pairs = own.map((node): Pair => ({ own: node }));
   for (const pair of pairs.toReversed()) {
@@ -97,20 +101,54 @@ export function durationChange({ own, other }: Pair): number {
   return (own?.span.duration_ms ?? 0) - (other?.span.duration_ms ?? 0);
 }
 
-/** Returns the change of the time that no child covers. */
-export function selfTimeChange({ own, other }: Pair): number {
-  return (own ? selfTime(own) : 0) - (other ? selfTime(other) : 0);
+/** The change of the time in all spans of an operation that their children do not cover. */
+export interface OperationChange {
+  service: string;
+  name: string;
+  changeMs: number;
+  ownCalls: number;
+  otherCalls: number;
+  hasChildren: boolean;
 }
 
-function selfTime({ offsetMs, span, children }: SpanNode): number {
-  const end = offsetMs + span.duration_ms;
-  let covered = 0;
-  let reached = offsetMs;
+/** Adds up the repeated calls of each operation. The time in which several of them run in parallel counts once. */
+export function operationChanges(rows: AlignedSpan[]): OperationChange[] {
+  const groups = new Map<string, { span: Span; own: SpanNode[]; other: SpanNode[] }>();
+  for (const { node, own, other } of rows) {
+    const group = groups.get(operation(node)) ?? { span: node.span, own: [], other: [] };
+    groups.set(operation(node), group);
+    if (own) group.own.push(own);
+    if (other) group.other.push(other);
+  }
+  return [...groups.values()].map(({ span: { service, name }, own, other }) => ({
+    service,
+    name,
+    changeMs: coveredMs(own.flatMap(selfPeriods)) - coveredMs(other.flatMap(selfPeriods)),
+    ownCalls: own.length,
+    otherCalls: other.length,
+    hasChildren: [...own, ...other].some(({ children }) => children.length > 0),
+  }));
+}
+
+/** Returns the parts of a span that no child covers, as offsets within the trace. */
+function selfPeriods({ offsetMs, span, children }: SpanNode): TimeRange[] {
+  const spanEnd = offsetMs + span.duration_ms;
+  const periods: TimeRange[] = [];
+  let start = offsetMs;
   // The children are sorted by start.
   for (const child of children) {
-    const childEnd = Math.min(child.offsetMs + child.span.duration_ms, end);
-    covered += Math.max(0, childEnd - Math.max(child.offsetMs, reached));
-    reached = Math.max(reached, childEnd);
+    periods.push({ start, end: Math.min(child.offsetMs, spanEnd) });
+    start = Math.max(start, child.offsetMs + child.span.duration_ms);
   }
-  return span.duration_ms - covered;
+  return [...periods, { start, end: spanEnd }].filter(({ start, end }) => start < end);
+}
+
+function coveredMs(periods: TimeRange[]): number {
+  let covered = 0;
+  let reached = -Infinity;
+  for (const { start, end } of periods.toSorted((a, b) => a.start - b.start)) {
+    covered += Math.max(0, end - Math.max(start, reached));
+    reached = Math.max(reached, end);
+  }
+  return covered;
 }

@@ -1,7 +1,7 @@
 // Tests the span tree, especially with malformed traces.
 import { expect, test } from "@playwright/test";
 import type { Span } from "../../api/traces";
-import { alignTraces, selfTimeChange } from "./alignment";
+import { alignTraces, operationChanges } from "./alignment";
 import { buildTree, failureOrigins, matchesText, visibleRows, type SpanNode } from "./tree";
 
 function span(id: string, parent: string | null = null, fields: Partial<Span> = {}): Span {
@@ -74,7 +74,25 @@ test("spans align by operation and occurrence, even if their order differs", () 
   );
 });
 
-test("parallel children cover their parent's time once", () => {
-  const [own] = buildTree([span("root", null, { duration_ms: 10 }), span("a", "root"), span("b", "root")]).nodes;
-  expect(selfTimeChange({ own })).toBe(9);
+/** Returns the change of each operation, from a root of 16 ms without children to one with calls of 23 ms. */
+function changesWithCalls(rootMs: number, callStartsMs: number[]) {
+  const start = (millis: number) => new Date(Date.UTC(2026, 0, 1) + millis).toISOString();
+  const calls = callStartsMs.map((at, index) =>
+    span(`${index}`, "root", { name: "query", start: start(at), duration_ms: 23 }),
+  );
+  const own = buildTree([span("root", null, { duration_ms: rootMs }), ...calls]);
+  const other = buildTree([span("root", null, { duration_ms: 16 })]);
+  return Object.fromEntries(operationChanges(alignTraces(own, other)).map(({ name, changeMs }) => [name, changeMs]));
+}
+
+test("repeated calls add up, and so outweigh their parent", () => {
+  expect(changesWithCalls(258, [0, 30, 60, 90, 120, 150, 180, 210])).toEqual({ root: 58, query: 184 });
+});
+
+test("parallel calls count once, and cover their parent's time once", () => {
+  expect(changesWithCalls(100, [10, 10, 10, 12])).toEqual({ root: 59, query: 25 });
+});
+
+test("a call that outlasts its parent covers only the parent's end", () => {
+  expect(changesWithCalls(30, [20, 50])).toEqual({ root: 4, query: 46 });
 });

@@ -2,7 +2,7 @@
 import type { Span } from "../../api/traces";
 import { failureText, isFailure } from "../../model/errors";
 import { formatValue } from "../../model/format";
-import { paletteColor } from "../../model/plots";
+import { labelColors } from "../../model/plots";
 import { parseUnixNano, toMillis, type TimeRange } from "../../model/time";
 
 export interface SpanNode {
@@ -45,11 +45,12 @@ export function buildTree(spans: Span[]): TraceTree {
   const roots = unordered.filter(({ span }) => !byId.has(span.parent_span_id));
   const durationMs = unordered.reduce((end, { offsetMs, span }) => Math.max(end, offsetMs + span.duration_ms), 0);
   const services = [...new Set(spans.map(({ service }) => service))];
+  const colors = labelColors.colors("service", services);
   return {
     nodes: linkDepthFirst([...roots, ...unordered]),
     range: { start: toMillis(origin), end: toMillis(origin) + durationMs },
     durationMs,
-    serviceColors: new Map(services.map((service, index) => [service, paletteColor(index)])),
+    serviceColors: new Map(services.map((service, index) => [service, colors[index] ?? ""])),
   };
 }
 

@@ -5,11 +5,13 @@ import { spanVolume } from "../../api/traces";
 import { Chart } from "../../components/chart/Chart";
 import { Heatmap } from "../../components/chart/Heatmap";
 import { Chip, Toggle } from "../../components/controls";
+import { ChartedField, chartedField } from "../../components/facets";
 import { Panel } from "../../components/layout";
 import { Empty, Notice, Result } from "../../components/states";
+import { shortName } from "../../model/comparison";
 import { formatDuration } from "../../model/format";
 import { slowThreshold } from "../../model/heatmap";
-import { plotsByStatus } from "../../model/plots";
+import { plotsOfCounts } from "../../model/plots";
 import { bucketGrid } from "../../model/series";
 import { withCondition } from "../../model/spansets";
 import { range } from "../../state/range";
@@ -121,12 +123,15 @@ function Latency({ query, selection }: { query: string; selection?: Selection })
 
 function Volume({ query }: { query: string }) {
   const grid = bucketGrid(range.value, STEPS_MAX);
-  const result = useQuery(spanVolume(query, grid));
-  if (result.data?.series.length === 0 || isRejected(result)) return null;
+  const field = chartedField();
+  const result = useQuery(spanVolume(query, grid, field));
+  // The field may be the reason for a rejection, and must remain removable.
+  if (result.data?.series.length === 0 || (isRejected(result) && !field)) return null;
+  const label = `Spans${field ? ` by ${shortName(field)}` : ""} over time`;
   return (
-    <Panel title="Volume" note={`Spans per ${formatDuration(grid.step)}. Drag to zoom.`}>
+    <Panel title="Volume" note={`Spans per ${formatDuration(grid.step)}. Drag to zoom.`} actions={<ChartedField />}>
       <Result of={result}>
-        {(matrix) => <Chart label="Spans over time" matrix={matrix} toPlots={plotsByStatus} height={176} bars />}
+        {(matrix) => <Chart label={label} matrix={matrix} toPlots={plotsOfCounts} height={176} bars />}
       </Result>
     </Panel>
   );

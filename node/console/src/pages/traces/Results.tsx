@@ -4,6 +4,7 @@ import { isDenial, map, statusOf } from "../../api/http";
 import { slowestHits } from "../../api/spans";
 import { searchTraces, SPANS_PER_HIT } from "../../api/traces";
 import { currentTab, Tabs } from "../../components/controls";
+import { CsvButton } from "../../components/download";
 import { Panel } from "../../components/layout";
 import { Result, Skeleton } from "../../components/states";
 import { Table } from "../../components/Table";
@@ -13,7 +14,7 @@ import { range } from "../../state/range";
 import { param, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { spanColumns, traceColumns } from "./columns";
-import { spanRows, startingIn, traceRows, type Order } from "./hits";
+import { spanCsv, spanRows, startingIn, traceCsv, traceRows, type Order } from "./hits";
 import { Picks } from "./picks";
 
 const ROWS_DEFAULT = 50;
@@ -59,6 +60,9 @@ export function Results({ query, during, isSelection, empty }: ResultsProps) {
         <>
           <Tabs tabs={LISTS} />
           <Tabs tabs={ORDERS} name="order" label="Order" />
+          {count > 0 && (
+            <CsvButton subject={`${unit}s`} rows={() => (unit === "span" ? spanCsv(spans) : traceCsv(traces))} />
+          )}
         </>
       }
     >

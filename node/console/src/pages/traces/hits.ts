@@ -1,6 +1,7 @@
 // Turns the hits of a search into the rows of the span list and of the trace list.
 import type { SpanHit, TraceHit } from "../../api/traces";
-import type { TimeRange } from "../../model/time";
+import { recordRows, type Cell } from "../../model/csv";
+import { rfc3339, type TimeRange } from "../../model/time";
 
 export type Order = "newest" | "slowest";
 
@@ -28,4 +29,21 @@ export function traceRows(hits: TraceHit[], order: Order): TraceRow[] {
     .map((hit) => ({ ...hit, slowest: spanRows([hit], "slowest")[0] }));
   const duration = ({ slowest }: TraceRow) => slowest?.durationMs ?? 0;
   return order === "newest" ? rows : rows.sort((a, b) => duration(b) - duration(a));
+}
+
+export function spanCsv(spans: SpanHit[]): Cell[][] {
+  return recordRows(
+    ["start", "trace_id", "span_id", "service", "name", "duration_ms"],
+    spans.map(({ start, traceId, spanId, service, name, durationMs, fields }) => {
+      const { "span:id": _id, "service.name": _service, name: _name, duration: _duration, ...others } = fields;
+      return { cells: [rfc3339(start), traceId, spanId, service, name, durationMs], fields: others };
+    }),
+  );
+}
+
+export function traceCsv(traces: TraceHit[]): Cell[][] {
+  return [
+    ["start", "trace_id", "service", "root_span", "duration_ms"],
+    ...traces.map((hit) => [rfc3339(hit.start), hit.traceId, hit.service, hit.operation, hit.durationMs]),
+  ];
 }

@@ -42,6 +42,7 @@ function columns(totalBytes: number): Column<TenantSize>[] {
       order: ({ tenant }) => tenant,
     },
     ...sizeColumns(totalBytes),
+    numberColumn("Daily growth", (row) => row.daily_growth_bytes, formatBytes),
     numberColumn("Rollups", (row) => row.rollup_bytes, formatBytes),
     numberColumn("Limit", (row) => row.bytes_max, formatBytes),
     commandColumn("Preview a size limit"),

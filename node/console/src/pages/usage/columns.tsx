@@ -12,7 +12,7 @@ export function sizeColumns(totalBytes: number): Column<Size>[] {
   return [
     numberColumn("Size", ({ bytes }) => bytes, formatBytes),
     { ...numberColumn("Share", share), cell: (row) => <Meter share={share(row)}>{formatPercent(share(row))}</Meter> },
-    numberColumn("Daily growth", (row) => row.last_day_bytes, formatBytes),
+    numberColumn("Last day", (row) => row.last_day_bytes, formatBytes),
   ];
 }
 
