@@ -148,7 +148,7 @@ fn from_environment(
     Ok(settings)
 }
 
-/// Applies one layer to `tree`. Text is converted to a list or a number if the key's default is one.
+/// Applies one layer to `tree`. Text is converted to a list, a number or a boolean if the key's default is one.
 fn apply(
     tree: &mut Value,
     settings: Vec<(String, Value)>,
@@ -169,6 +169,10 @@ fn apply(
             (Value::Number(_), Value::String(text)) => {
                 let reason = format!("`{text}` is not a whole number");
                 text.parse::<u64>().map_err(|_| ConfigError::Invalid { key: key.clone(), reason })?.into()
+            }
+            (Value::Bool(_), Value::String(text)) => {
+                let reason = format!("`{text}` is neither `true` nor `false`");
+                text.parse::<bool>().map_err(|_| ConfigError::Invalid { key: key.clone(), reason })?.into()
             }
             (_, value) => value,
         };
