@@ -118,8 +118,12 @@ impl Objective {
 
     fn condition(&self, Burn { long, short, budget_percent }: &Burn) -> String {
         let long_ms = prometheus_duration_ms(long).expect("the window is a valid duration");
+        // A low objective or a long period asks for more than all events to be bad, so that an outage would not alert.
+        let reachable_rate = f64::midpoint(self.budget, 1.0) / self.budget;
         // At a rate below 1, the budget lasts for the whole period.
-        let burn_rate = rounded(budget_percent / 100.0 * self.period_ms as f64 / long_ms as f64).max(1.0);
+        let burn_rate = rounded(
+            (budget_percent / 100.0 * self.period_ms as f64 / long_ms as f64).clamp(1.0, reachable_rate),
+        );
         let exceeds = |window| {
             format!(
                 "{}{{{SLO_LABEL}={}}} > {burn_rate} * {}",
@@ -225,6 +229,8 @@ fn rounded(value: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use crate::parse;
 
     fn expressions(fields: &str) -> Vec<String> {
@@ -245,6 +251,18 @@ mod tests {
         };
         assert_eq!(burn_rates("30d"), [14.4, 6.0, 3.0, 1.0]);
         assert_eq!(burn_rates("7d"), [3.36, 1.4, 1.0, 1.0]);
+    }
+
+    proptest! {
+        #[test]
+        fn every_threshold_is_between_the_budget_and_an_outage(objective in 1.01..99.999, days in 7..=366) {
+            let alerts = expressions(&format!("service: shop, objective: {objective}, period: {days}d"))[7..].join(" ");
+            for condition in alerts.split("> ").skip(1) {
+                let words = Vec::from_iter(condition.split([' ', ')']));
+                let threshold = words[0].parse::<f64>().unwrap() * words[2].parse::<f64>().unwrap();
+                prop_assert!((1.0 - objective / 100.0 - 1e-9..1.0).contains(&threshold), "{}", alerts);
+            }
+        }
     }
 
     #[test]
