@@ -34,20 +34,24 @@ pub struct Entry {
 struct Thread {
     entries: Vec<Entry>,
     delivered_at_ms: Option<i64>,
+    /// Whether an alert fires that is neither silenced nor excluded by the selector.
+    should_repeat: bool,
 }
 
 impl Ledger {
     /// Returns the messages that `route` should get now, at most one per alert name.
     pub fn due(&self, route: &Route, policy: &Policy, now_ms: i64) -> Vec<Message> {
         let mut messages = Vec::new();
-        for (name, Thread { mut entries, delivered_at_ms }) in self.threads(route, policy, now_ms) {
+        for (name, Thread { mut entries, delivered_at_ms, should_repeat }) in
+            self.threads(route, policy, now_ms)
+        {
             let has_news = entries.iter().any(|entry| entry.is_new);
             let is_due = delivered_at_ms.is_none_or(|at_ms| {
                 // A time from a front whose clock was ahead must not hold back news.
                 if has_news {
                     (now_ms - at_ms).abs() >= route.group_interval_ms
                 } else {
-                    now_ms - at_ms >= route.repeat_interval_ms
+                    should_repeat && now_ms - at_ms >= route.repeat_interval_ms
                 }
             });
             if is_due && !entries.is_empty() {
@@ -85,18 +89,24 @@ impl Ledger {
     fn threads(&self, route: &Route, policy: &Policy, now_ms: i64) -> BTreeMap<&str, Thread> {
         let destination = &route.destination;
         let mut threads = BTreeMap::<&str, Thread>::new();
-        for (key, episode) in self.episodes.iter().filter(|(_, of)| route.selector.matches(&of.labels)) {
+        for (key, episode) in &self.episodes {
             let delivery = episode.deliveries.get(&destination.id);
+            let is_selected = route.selector.matches(&episode.labels);
+            if !is_selected && delivery.is_none() {
+                continue;
+            }
             let delivered = delivery.map(|delivery| delivery.stage);
-            let is_audible = |time_ms| !policy.is_silenced(&episode.labels, time_ms);
+            let is_audible = |time_ms| is_selected && !policy.is_silenced(&episode.labels, time_ms);
             let stage = match (episode.ended_at_ms, delivered) {
                 (None, _) if is_audible(now_ms) => Some(Stage::Firing),
+                // Without it, the end of another alert would close the receiver's incident.
+                (None, Some(Stage::Firing)) => Some(Stage::Firing),
                 (Some(ended_ms), None)
                     if key.started_at_ms >= destination.since_ms && is_audible(ended_ms) =>
                 {
                     Some(Stage::Firing)
                 }
-                // Also during a silence, so that the receiver can close its incident.
+                // Also during a silence or after a change of the selector, so that the receiver can close its incident.
                 (Some(ended_ms), Some(Stage::Firing))
                     if destination.options.send_resolved && ended_ms >= destination.since_ms =>
                 {
@@ -106,6 +116,7 @@ impl Ledger {
             };
             let thread = threads.entry(episode.name()).or_default();
             thread.delivered_at_ms = thread.delivered_at_ms.max(delivery.map(|delivery| delivery.at_ms));
+            thread.should_repeat |= episode.ended_at_ms.is_none() && is_audible(now_ms);
             if let Some(stage) = stage {
                 let is_new = delivered < Some(stage);
                 thread.entries.push(Entry { key: *key, stage, is_new, episode: episode.clone() });

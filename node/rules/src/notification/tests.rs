@@ -121,6 +121,24 @@ fn a_silence_hides_starts_but_not_the_end_of_announced_alerts() {
 }
 
 #[test]
+fn an_announced_alert_stays_open_while_it_is_silenced_or_deselected() {
+    let options = DeliveryOptions { repeat_interval: "2m".into(), ..Default::default() };
+    for is_silenced in [true, false] {
+        let (mut front, mut tenant) = start(options.clone());
+        front.tick(&mut tenant, &[1]);
+        assert_eq!(front.tick(&mut tenant, &[1, 2]), "+1 +2");
+        if is_silenced {
+            tenant.silence(r#"{host="2"}"#, 10);
+        } else {
+            let narrower = DeliveryOptions { selector: r#"host!="2""#.into(), ..options.clone() };
+            tenant.policy.routes.insert("team".into(), route(0, narrower));
+        }
+        let down: [&[usize]; 5] = [&[2], &[2], &[2], &[2], &[]];
+        assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["-1 +2", "", "", "", "-2"]);
+    }
+}
+
+#[test]
 fn a_new_destination_gets_firing_alerts_but_no_past_ones() {
     let (mut front, mut tenant) = start(DeliveryOptions::default());
     front.tick(&mut tenant, &[1, 2]);
