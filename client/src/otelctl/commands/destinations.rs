@@ -44,7 +44,7 @@ pub(crate) struct SetArguments {
     #[arg(long, value_name = "URL", group = "channel", value_parser = secret)]
     webhook: Option<Secret>,
     /// Send this token with each request to the webhook.
-    #[arg(long, value_name = "TOKEN", requires = "webhook", value_parser = secret)]
+    #[arg(long, value_name = "TOKEN", requires = "webhook", conflicts_with_all = ["slack", "email"], value_parser = secret)]
     bearer_token: Option<Secret>,
     /// Post to this incoming webhook of Slack or Mattermost.
     #[arg(long, value_name = "URL", group = "channel", value_parser = secret)]

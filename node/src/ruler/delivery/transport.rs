@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
 use lettre::transport::smtp::authentication::Credentials;
@@ -40,6 +41,8 @@ const METADATA_ADDRESSES: [IpAddr; 2] = [
 pub(crate) enum DeliveryError {
     #[error("the URL must start with http:// or https://")]
     Url,
+    #[error("the bearer token must not contain line breaks or other control characters")]
+    Token,
     #[error("invalid email address {0:?}")]
     Mailbox(String),
     #[error("an email needs an SMTP server and at least one recipient")]
@@ -125,6 +128,11 @@ impl Transport {
     /// Finds the mistakes in a channel that show without connecting to it.
     pub(crate) fn check(&self, channel: &Channel) -> Result<(), DeliveryError> {
         let email = match channel {
+            Channel::Webhook { bearer_token: Some(token), .. }
+                if token.expose().contains(char::is_control) =>
+            {
+                return Err(DeliveryError::Token);
+            }
             Channel::Webhook { url, .. } | Channel::Slack { url } => {
                 return self.filter.check_literal(parse_url(url)?.host_str().unwrap_or(""));
             }
@@ -281,13 +289,30 @@ fn without_secrets(mut text: String, channel: &Channel) -> String {
     };
     let parts = url.split(['/', '?', '&', '=', ':', '@']).filter(|part| part.len() >= SECRET_PART_BYTES_MIN);
     let target = target_of(channel);
-    let secrets = parts.filter(|part| !target.contains(part)).chain(password.map(Secret::expose));
+    // With its name, even a short parameter is no ordinary word.
+    let parameters = url.split(['?', '&']).skip(1).filter(|parameter| parameter.contains('='));
+    let encoded = smtp_credentials(channel);
+    let secrets = encoded
+        .iter()
+        .map(String::as_str)
+        .chain(parts.filter(|part| !target.contains(part)))
+        .chain(parameters)
+        .chain(password.map(Secret::expose));
     for secret in secrets.filter(|secret| !secret.is_empty()) {
         text = text.replace(secret, "***");
     }
     String::from_iter(
         text.trim().chars().take(REPLY_CHARACTERS_MAX).map(|c| if c.is_control() { ' ' } else { c }),
     )
+}
+
+/// Returns the password as the SMTP mechanisms `PLAIN` and `LOGIN` send it.
+fn smtp_credentials(channel: &Channel) -> Vec<String> {
+    let Channel::Email(Email { username: Some(username), password: Some(password), .. }) = channel else {
+        return Vec::new();
+    };
+    let password = password.expose();
+    vec![BASE64_STANDARD.encode(format!("\0{username}\0{password}")), BASE64_STANDARD.encode(password)]
 }
 
 pub(crate) fn kind_of(channel: &Channel) -> &'static str {
@@ -341,6 +366,7 @@ mod tests {
             (json!({ "type": "slack", "url": "hooks.example.org/a" }), "http://"),
             (json!({ "type": "webhook", "url": "http://169.254.0.1/" }), "link-local"),
             (json!({ "type": "webhook", "url": "http://[fe80::1]/" }), "link-local"),
+            (json!({ "type": "webhook", "url": "http://hooks/", "bearer_token": "a\nb" }), "line breaks"),
             (email("host", json!("169.254.0.1")), "link-local"),
             (email("to", json!([])), "recipient"),
             (email("to", json!(["team"])), "\"team\""),
@@ -354,12 +380,14 @@ mod tests {
 
     #[test]
     fn a_reply_that_quotes_the_request_shows_no_secret() {
-        let url = "https://user:password1@hooks.example.org/in/0123456789?key=abcdefghij";
+        let url = "https://user:password1@hooks.example.org/in/0123456789?key=abcdefghij&k=abc";
         let webhook = channel(json!({ "type": "webhook", "url": url, "bearer_token": "t0k" }));
         assert_eq!(target_of(&webhook), "https://hooks.example.org");
         assert_eq!(
             without_secrets(format!("404 {url}\nt0k"), &webhook),
-            "404 https://user:***@hooks.example.org/in/***?key=*** ***"
+            "404 https://user:***@hooks.example.org/in/***?key=***&*** ***"
         );
+        let email = json!({ "type": "email", "to": [], "from": "", "host": "mail", "username": "u", "password": "pass" });
+        assert_eq!(without_secrets("535 AHUAcGFzcw== cGFzcw==".into(), &channel(email)), "535 *** ***");
     }
 }
