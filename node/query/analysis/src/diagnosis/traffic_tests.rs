@@ -238,7 +238,7 @@ fn batch_job(minute: u64, _: &Random) -> Conditions {
     Conditions { searches: if minute % 100 < 20 { 40.0 } else { 0.0 }, ..USUAL.with_traffic(0.3) }
 }
 
-/// Draws the traffic, the latency and the share of failures anew every minute.
+/// Draws the traffic, the latency and the share of failures again every minute.
 fn unsteady(_: u64, random: &Random) -> Conditions {
     let work_ms = log_normal(random, 20.0, 1.0);
     let failure_share = log_normal(random, 0.02, 1.0);
