@@ -69,6 +69,8 @@ test("a deploy shows in metrics, and does not double their sum", async ({ page, 
         },
       ],
     );
+  // A deploy shows only if the previous version ran in an earlier step, whatever the time of day.
+  await memory("1.0", -90, 48);
   await memory("1.0", -20, 48);
   await memory("2.0", -10, 57);
   // The longer range is beyond that in which the console scans spans.
