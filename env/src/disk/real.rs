@@ -2,12 +2,16 @@
 
 #![allow(clippy::disallowed_methods, reason = "this module wraps the file system")]
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::{Disk, DiskFile};
+
+/// Whatever the umask is, other users have no access: the files hold telemetry and the secrets of destinations.
+const DIRECTORY_MODE: u32 = 0o750;
+const FILE_MODE: u32 = 0o640;
 
 /// A [`Disk`] backed by the operating system's file system.
 #[derive(Debug, Default)]
@@ -21,11 +25,17 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        fs::create_dir_all(dir)
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir)
     }
 
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).create(create).truncate(false).open(path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(create)
+            .truncate(false)
+            .mode(FILE_MODE)
+            .open(path)?;
         Ok(Box::new(RealFile(file)))
     }
 
@@ -99,5 +109,22 @@ impl DiskFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_read_new_files_and_directories() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("meta");
+        let file = dir.join("state");
+        RealDisk.create_dir_all(&dir).unwrap();
+        RealDisk.replace(&file, b"secret").unwrap();
+        assert_eq!([dir, file].map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o007), [0, 0]);
     }
 }
