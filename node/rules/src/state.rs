@@ -162,6 +162,13 @@ impl RuleState {
         self.started_at_ms.is_none_or(|started_ms| time_ms - started_ms <= RECOVERY_MS_MAX)
     }
 
+    /// Returns the time until which this state may lack an alert that was firing at `fired_ms`, according to an earlier
+    /// state. All fronts may have been down between the two, which counts as an outage.
+    pub(crate) fn may_lack_until_ms(&self, fired_ms: i64) -> i64 {
+        self.started_at_ms
+            .map_or(i64::MAX, |started_ms| started_ms + RECOVERY_MS_MAX.min(started_ms - fired_ms))
+    }
+
     /// Records whether data was unavailable at `time_ms`.
     pub(crate) fn track_outage(&mut self, is_unavailable: bool, time_ms: i64) {
         match self.outage_ms.take() {

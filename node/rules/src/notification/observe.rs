@@ -13,7 +13,7 @@ use crate::state::{Alert, AlertState, RuleState};
 pub(super) const OPEN_PER_NAME_MAX: usize = 1000;
 
 /// An alert that disappears without a resolution ends after this many evaluation intervals. Its rule may be moving to another
-/// file, or its senders may be catching up after a restart of the cluster.
+/// file.
 const GRACE_INTERVALS: i64 = 2;
 
 /// An alerting rule and its latest evaluation.
@@ -26,9 +26,10 @@ pub struct RuleOutcome<'a> {
 }
 
 impl RuleOutcome<'_> {
-    /// Returns whether the rule's alerts are the result of a complete evaluation at `time_ms` or later.
-    fn is_conclusive_since(&self, time_ms: i64) -> bool {
+    /// Returns whether the rule would have an alert that began to fire at `fired_ms`, if it still did.
+    fn is_conclusive_since(&self, fired_ms: i64) -> bool {
         self.state.is_some_and(|state| {
+            let time_ms = fired_ms.max(state.may_lack_until_ms(fired_ms));
             state.error.is_none() && state.outage_ms.is_none() && state.advanced_at_ms >= Some(time_ms)
         })
     }

@@ -162,8 +162,9 @@ fn a_missing_alert_ends_only_after_complete_evaluations_without_it() {
         assert_eq!(front.due(&tenant, state.as_ref()), None);
     }
     tenant.state.error = None;
-    let down: [&[usize]; 3] = [&[], &[2], &[2]];
-    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "", "-1 +2"]);
+    // So do the senders.
+    let down: [&[usize]; 8] = [&[], &[], &[], &[], &[], &[2], &[2], &[2]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "", "", "", "", "", "", "-1 +2"]);
 
     // The rule is deleted.
     for ticks in 0..3 {
