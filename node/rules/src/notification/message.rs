@@ -19,20 +19,27 @@ pub struct Message {
     pub entries: Vec<Entry>,
 }
 
+/// An episode in a message. It is borrowed until the message is due.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Entry {
+pub struct Entry<E = Episode> {
     pub key: EpisodeKey,
     /// An episode that has ended is still announced as firing first, if the destination has missed its start.
     pub stage: Stage,
     /// Whether the destination has not received this stage yet.
     pub is_new: bool,
-    pub episode: Episode,
+    pub episode: E,
+}
+
+impl Entry<&Episode> {
+    fn cloned(self) -> Entry {
+        Entry { key: self.key, stage: self.stage, is_new: self.is_new, episode: self.episode.clone() }
+    }
 }
 
 /// The episodes of one name, from the view of one destination.
 #[derive(Default)]
-struct Thread {
-    entries: Vec<Entry>,
+struct Thread<'a> {
+    entries: Vec<Entry<&'a Episode>>,
     delivered_at_ms: Option<i64>,
     /// Whether an alert fires that is neither silenced nor excluded by the selector.
     should_repeat: bool,
@@ -42,8 +49,7 @@ impl Ledger {
     /// Returns the messages that `route` should get now, at most one per alert name.
     pub fn due(&self, route: &Route, policy: &Policy, now_ms: i64) -> Vec<Message> {
         let mut messages = Vec::new();
-        for (name, Thread { mut entries, delivered_at_ms, should_repeat }) in
-            self.threads(route, policy, now_ms)
+        for (name, Thread { entries, delivered_at_ms, should_repeat }) in self.threads(route, policy, now_ms)
         {
             let has_news = entries.iter().any(|entry| entry.is_new);
             let is_due = delivered_at_ms.is_none_or(|at_ms| {
@@ -55,6 +61,7 @@ impl Ledger {
                 }
             });
             if is_due && !entries.is_empty() {
+                let mut entries = Vec::from_iter(entries.into_iter().map(Entry::cloned));
                 entries.sort_by_key(|entry| (entry.key.started_at_ms, entry.key.fingerprint));
                 let destination = route.destination.id;
                 let id = message_id(destination, &entries, delivered_at_ms.filter(|_| !has_news));
@@ -86,9 +93,9 @@ impl Ledger {
         self.health.entry(message.destination).or_default().delivered_at_ms = Some(now_ms);
     }
 
-    fn threads(&self, route: &Route, policy: &Policy, now_ms: i64) -> BTreeMap<&str, Thread> {
+    fn threads(&self, route: &Route, policy: &Policy, now_ms: i64) -> BTreeMap<&str, Thread<'_>> {
         let destination = &route.destination;
-        let mut threads = BTreeMap::<&str, Thread>::new();
+        let mut threads = BTreeMap::<&str, Thread<'_>>::new();
         for (key, episode) in &self.episodes {
             let delivery = episode.deliveries.get(&destination.id);
             let is_selected = route.selector.matches(&episode.labels);
@@ -119,7 +126,7 @@ impl Ledger {
             thread.should_repeat |= episode.ended_at_ms.is_none() && is_audible(now_ms);
             if let Some(stage) = stage {
                 let is_new = delivered < Some(stage);
-                thread.entries.push(Entry { key: *key, stage, is_new, episode: episode.clone() });
+                thread.entries.push(Entry { key: *key, stage, is_new, episode });
             }
         }
         threads
