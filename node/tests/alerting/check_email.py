@@ -37,6 +37,12 @@ class Mailbox:
         self.controller = Controller(self, "127.0.0.1", self.port, authenticator=authenticate, **self.options)
         self.controller.start()
 
+    async def handle_RCPT(self, _server, _session, envelope, address, _options):
+        if address.startswith("gone@"):
+            return "550 5.1.1 No such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, _server, _session, envelope):
         self.messages.append((envelope.rcpt_tos, email.message_from_bytes(envelope.content, policy=email.policy.default)))
         return "250 OK"
@@ -60,8 +66,8 @@ def check(binaries, work):
         assert result.returncode == status and PASSWORD not in output, output
         return output
 
-    def set_destination(name, mailbox, security, host="localhost", password=PASSWORD):
-        otelctl("destinations", "set", name, "--email", "Team <a@example.org>", "--email", "b@example.org",
+    def set_destination(name, mailbox, security, host="localhost", password=PASSWORD, first="a@example.org"):
+        otelctl("destinations", "set", name, "--email", f"Team <{first}>", "--email", "b@example.org",
                 "--from", "oteld@example.org", "--smtp-host", host, "--smtp-port", mailbox.port, "--smtp-security", security,
                 "--smtp-username", "oteld", "--smtp-password", password, "--group-interval", "1s")
 
@@ -96,6 +102,8 @@ def check(binaries, work):
             assert expected in (output := otelctl("destinations", "test", "wrong", status=1)), output
         otelctl("destinations", "delete", "wrong")
 
+        # The other recipient gets each message once.
+        set_destination("none", mailboxes["none"], "none", first="gone@example.org")
         mailboxes["starttls"].controller.stop()
         (work / "mail.yaml").write_text(RULES, encoding="utf-8")
         otelctl("rules", "load", work / "mail.yaml")
@@ -109,6 +117,8 @@ def check(binaries, work):
             assert len({message["Message-ID"] for _, message in mailbox.messages}) == 3
             lines = mailbox.messages[1][1].get_content().splitlines()
             assert "." in lines and f"Alerts: http://127.0.0.1:{query}/ui/alerts?alertname=Gr%C3%B6%C3%9Fe" in lines, lines
+        assert mailboxes["none"].messages[1][0] == ["b@example.org"], mailboxes["none"].messages
+        node.wait("the rejection shows", lambda: "some recipients; gone@example.org: " in otelctl("destinations"))
         assert PASSWORD not in node.output()
     finally:
         node.kill()

@@ -130,10 +130,12 @@ impl Ledger {
         failure.as_ref().filter(|(at_ms, _)| Some(*at_ms) > *delivered_at_ms).map(|(_, cause)| cause.as_str())
     }
 
-    /// Records a failed attempt. Repeating the same failure changes nothing.
+    /// Records a failed attempt, which counts as later than every known delivery. Repeating the same failure changes nothing.
     pub fn record_failure(&mut self, destination: u64, cause: &str, now_ms: i64) {
         if self.failure(destination) != Some(cause) {
-            self.health.entry(destination).or_default().failure = Some((now_ms, cause.to_owned()));
+            let health = self.health.entry(destination).or_default();
+            let at_ms = health.delivered_at_ms.map_or(now_ms, |delivered_ms| now_ms.max(delivered_ms + 1));
+            health.failure = Some((at_ms, cause.to_owned()));
         }
     }
 }

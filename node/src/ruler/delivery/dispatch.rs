@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::transport::DeliveryError;
 use crate::ruler::Ruler;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -163,25 +164,28 @@ impl Ruler {
         let notification = self.compose(tenant, destination, &route.destination, &message).await;
         let outcome = self.transport.send(&route.destination.channel, &notification).await;
         let was_failing = self.ledgers.borrow().get(tenant).ledger.failure(message.destination).is_some();
-        match &outcome {
-            Ok(()) => {
-                self.counters.notifications.fetch_add(1, Relaxed);
-                self.change_ledger(tenant, |ledger| ledger.record_delivery(&message, self.now_ms()));
-                if was_failing {
-                    info!(tenant, destination, "the destination accepts notifications again");
-                }
+        let is_delivered = matches!(outcome, Ok(()) | Err(DeliveryError::Partial(_)));
+        let now_ms = self.now_ms();
+        if is_delivered {
+            self.counters.notifications.fetch_add(1, Relaxed);
+            self.change_ledger(tenant, |ledger| ledger.record_delivery(&message, now_ms));
+        }
+        match outcome {
+            Ok(()) if was_failing => {
+                info!(tenant, destination, "the destination accepts notifications again")
             }
+            Ok(()) => {}
             Err(error) => {
                 self.counters.notification_failures.fetch_add(1, Relaxed);
                 let cause = error.to_string();
                 self.change_ledger(tenant, |ledger| {
-                    ledger.record_failure(message.destination, &cause, self.now_ms())
+                    ledger.record_failure(message.destination, &cause, now_ms)
                 });
                 if !was_failing {
-                    warn!(tenant, destination, %error, "cannot send a notification; retrying");
+                    warn!(tenant, destination, %error, is_retried = !is_delivered, "cannot send a notification");
                 }
             }
         }
-        (recipient, outcome.is_ok())
+        (recipient, is_delivered)
     }
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use lettre::address::Envelope;
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
+use lettre::transport::smtp::{self, response::Category};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use oteld_api::notifications::{Channel, Email, SmtpSecurity};
 use oteld_env::Env;
@@ -57,6 +59,9 @@ pub(crate) enum DeliveryError {
     Resolve { host: String, cause: std::io::Error },
     #[error("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())]
     Timeout,
+    /// Must not be retried, or the other recipients would get the message again and again.
+    #[error("the message was delivered only to some recipients; {0}")]
+    Partial(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -172,6 +177,7 @@ impl Transport {
         };
         match timeout(ATTEMPT_TIMEOUT, attempt).await.map_err(|_| DeliveryError::Timeout)? {
             Err(DeliveryError::Failed(text)) => Err(DeliveryError::Failed(without_secrets(text, channel))),
+            Err(DeliveryError::Partial(text)) => Err(DeliveryError::Partial(without_secrets(text, channel))),
             outcome => outcome,
         }
     }
@@ -232,8 +238,10 @@ impl Transport {
             if let Some((username, password)) = email.username.clone().zip(email.password.as_ref()) {
                 builder = builder.credentials(Credentials::new(username, password.expose().to_owned()));
             }
-            match builder.build::<Tokio1Executor>().send(message.clone()).await {
+            let server = builder.build::<Tokio1Executor>();
+            match server.send(message.clone()).await {
                 Ok(_) => return Ok(()),
+                Err(error) if may_concern_one_recipient(&error) => return mail_each(&server, &message).await,
                 // Another address of the same server would give the same answer.
                 Err(error) if error.status().is_some() || error.is_tls() || error.is_client() => {
                     return Err(DeliveryError::Failed(error.to_string()));
@@ -256,6 +264,34 @@ impl Transport {
                 .add_root_certificate(Certificate::from_der(authority.to_vec()).map_err(DeliveryError::of)?);
         }
         self.env.tasks.blocking(move || builder.build_rustls()).await.map(mode).map_err(DeliveryError::of)
+    }
+}
+
+/// Returns whether a server has permanently refused a mailbox (RFC 5321, section 4.2.1), and not the connection or the sign-in.
+fn may_concern_one_recipient(error: &smtp::Error) -> bool {
+    error.is_permanent() && error.status().is_some_and(|code| code.category == Category::MailSystem)
+}
+
+/// Sends a message to each recipient separately, because the client abandons it for all if the server rejects one.
+async fn mail_each(
+    server: &AsyncSmtpTransport<Tokio1Executor>,
+    message: &lettre::Message,
+) -> Result<(), DeliveryError> {
+    let recipients = message.envelope().to();
+    let mut rejections = Vec::new();
+    for recipient in recipients {
+        let envelope = Envelope::new(message.envelope().from().cloned(), vec![recipient.clone()])
+            .map_err(DeliveryError::of)?;
+        match server.send_raw(&envelope, &message.formatted()).await {
+            Ok(_) => {}
+            Err(error) if error.is_permanent() => rejections.push(format!("{recipient}: {error}")),
+            Err(error) => return Err(DeliveryError::Failed(format!("{recipient}: {error}"))),
+        }
+    }
+    match rejections.len() {
+        0 => Ok(()),
+        count if count < recipients.len() => Err(DeliveryError::Partial(rejections.join("; "))),
+        _ => Err(DeliveryError::Failed(rejections.join("; "))),
     }
 }
 
