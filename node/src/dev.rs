@@ -186,6 +186,7 @@ async fn serve(env: &Env, options: &DevOptions, mut front: Config, nodes: &[Node
         demo.catch_up().await.map_err(DevError::Demo)?;
         let rules = nodes[0].admin().change_rules(Demo::rules(&front)).await;
         rules.map_err(|error| DevError::Demo(error.into()))?;
+        Demo::create_board(&front, nodes[0].admin()).await;
         // The storage statistics count only flushed data.
         for store in nodes.iter().filter_map(Node::store) {
             store.flush().await.map_err(|error| DevError::Demo(error.into()))?;

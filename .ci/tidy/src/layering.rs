@@ -207,7 +207,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
                 "server",
                 "config tls telemetry cluster_view readiness peers rejection auth quota storage write read jobs derived ruler moves admin deletion usage doctor edit alerting mcp console",
             ),
-            ("demo", "config telemetry"),
+            ("demo", "config telemetry admin edit"),
             ("dev", "config signals telemetry server demo"),
             ("inspect", ""),
             ("cli", "config faults signals tls telemetry server dev inspect"),

@@ -31,6 +31,16 @@ test("the cause of the incident is three clicks from the overview", async ({ pag
   await expect(panel(page, "Span")).toContainText(/service.version\s*1\.5\.0/);
 });
 
+test("every panel of the demo's board has data", async ({ page }) => {
+  await page.goto(demo.ui("boards"));
+  await link(page, "Shop").click();
+  const panels = page.locator(".board .panel");
+  await expect(panels).toHaveCount(6);
+  for (const one of await panels.all()) await expect(one.locator(".numbers, .u-over, tbody tr").first()).toBeVisible();
+  await expect(panel(page, "Failed checkouts").locator("strong")).toHaveText(/^[1-9]/);
+  await expectAccessible(page);
+});
+
 test("the errors of the incident are one row, which names the exception", async ({ page }) => {
   await page.goto(demo.ui("services?tab=errors"));
   await expect(rows(page, "Errors").first()).toContainText(/PoolTimeoutError.*6 more groups in the same traces/);
@@ -88,4 +98,18 @@ test("a metric of the service is four clicks from an error log", async ({ page }
   await link(panel(page, "Span"), "payment").click();
   await link(page, "Requests waiting for a connection").click();
   await expect(rows(page, "Series")).toHaveText([/[1-9]/]);
+});
+
+test("a restart keeps the changes to the demo's board", async ({ page }) => {
+  await page.goto(demo.ui("boards?board=Shop"));
+  await button(page, "Edit panels").click();
+  await button(panel(page, "Checkouts"), "Remove the panel").click();
+  await button(page.getByRole("dialog"), "Remove").click();
+  await expect(page.locator(".board .panel")).toHaveCount(5);
+  await demo.kill();
+  demo.output = "";
+  await demo.runDemo();
+  await page.reload();
+  await expect(page.locator(".board .panel")).toHaveCount(5);
+  expect(demo.output).not.toContain("cannot create the demo's board");
 });

@@ -20,7 +20,9 @@ use tracing::warn;
 
 use self::process::{Exports, SECOND};
 use self::shop::Shop;
+use crate::admin::gather::Gatherer;
 use crate::config::Config;
+use crate::edit::save_if_absent;
 use crate::telemetry::Transport;
 
 /// The history covers the default window and baseline of the anomaly API.
@@ -32,6 +34,7 @@ const LAG_SECONDS: u64 = 4;
 const BATCH_SECONDS_MAX: u64 = 120;
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 const EXPORT_ATTEMPTS: u32 = 10;
+const BOARD_NAME: &str = "Shop";
 
 pub(crate) struct Demo {
     env: Env,
@@ -59,10 +62,17 @@ impl Demo {
 
     /// Returns the rules that detect the incident, for the tenant in `config.telemetry`.
     pub(crate) fn rules(config: &Config) -> ChangeRules {
-        let tenant =
-            Some(config.telemetry.tenant.as_str()).filter(|name| !name.is_empty()).unwrap_or("default");
         let load = [("demo.yaml".to_owned(), include_str!("rules.yaml").to_owned())].into();
-        ChangeRules { tenant: tenant.to_owned(), load, ..ChangeRules::default() }
+        ChangeRules { tenant: tenant(config).to_owned(), load, ..ChangeRules::default() }
+    }
+
+    /// Creates the shop's board for the tenant in `config.telemetry`, unless it exists: a user may have edited it.
+    /// Only logs a failure, because the demo works without the board.
+    pub(crate) async fn create_board(config: &Config, gatherer: &Gatherer) {
+        let board = serde_json::from_str(include_str!("board.json")).expect("board.json is a valid board");
+        if let Err(error) = save_if_absent(gatherer, tenant(config), BOARD_NAME, board).await {
+            warn!(error = error.to_string(), "cannot create the demo's board; continuing without it");
+        }
     }
 
     /// Sends the telemetry up to the present.
@@ -111,4 +121,8 @@ impl Demo {
         MetricsServiceClient::new(self.transport.service()).export(metrics.clone()).await?;
         Ok(())
     }
+}
+
+fn tenant(config: &Config) -> &str {
+    Some(config.telemetry.tenant.as_str()).filter(|name| !name.is_empty()).unwrap_or("default")
 }

@@ -12,6 +12,7 @@ use oteld_api::rules::ALERT_RULE_PATH;
 use oteld_api::saved::{SAVED_ITEM_PATH, SAVED_PATH};
 use oteld_api::slos::SLO_PATH;
 
+pub(crate) use self::saved::save_if_absent;
 use crate::admin::gather::Gatherer;
 use crate::admin::topology::AdminError;
 use crate::tenancy::RequestContext;

@@ -6,7 +6,7 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use http::StatusCode;
-use oteld_api::saved::{DeleteParameters, SaveItem, SavedItem, SavedItems};
+use oteld_api::saved::{DeleteParameters, Document, SaveItem, SavedItem, SavedItems};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::state::Feature;
@@ -57,6 +57,20 @@ pub(super) async fn save(
     let saved = SavedItem { name: item.name.clone(), version: version(&json), document };
     replace(&gatherer, item, expected, Some(json)).await?;
     Ok(Json(saved))
+}
+
+/// Saves a view or board, unless the tenant has one of that name. The caller must pass valid names.
+pub(crate) async fn save_if_absent(
+    gatherer: &Gatherer,
+    tenant: &str,
+    name: &str,
+    document: Document,
+) -> Result<(), AdminError> {
+    if gatherer.latest_state().await?.saved_items.contains_key(&(tenant.to_owned(), name.to_owned())) {
+        return Ok(());
+    }
+    let item = Item { tenant: tenant.to_owned(), name: name.to_owned() };
+    save(State(gatherer.clone()), item, Ok(Json(SaveItem { version: None, document }))).await.map(drop)
 }
 
 pub(super) async fn delete(

@@ -228,6 +228,8 @@ async fn demo_blames_payment_and_backfills_only_once() {
         let report = front.ask("/api/v1/doctor", &[]).await.unwrap();
         assert!(report["findings"].as_array().unwrap().is_empty(), "{report}");
         counts.push(front.lines("frontend", history.clone()).await.unwrap().len());
+        let saved = front.ask("/api/v1/saved", &[]).await.unwrap();
+        assert_eq!(saved["items"][0]["name"], "Shop", "{saved}");
         terminate(process).await;
     }
     assert!(counts[0] > 0 && counts[0] == counts[1], "{counts:?}");
