@@ -60,7 +60,29 @@ impl RuleKey {
     }
 }
 
+impl Rule {
+    /// Returns a rule without durations, labels and annotations.
+    pub(crate) fn promql(kind: RuleKind, name: String, expression: String) -> Self {
+        Rule {
+            kind,
+            name,
+            language: Language::PromQl,
+            expression,
+            range_ms: None,
+            for_ms: 0,
+            keep_firing_for_ms: 0,
+            labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
+        }
+    }
+}
+
 impl Group {
+    /// Returns a group with the default settings.
+    pub(crate) fn new(name: String, rules: Vec<Rule>) -> Self {
+        Group { name, interval_ms: None, query_offset_ms: None, limit: 0, rules, slo: None }
+    }
+
     /// Yields the rules in order of evaluation.
     pub fn keyed_rules(&self) -> impl Iterator<Item = (RuleKey, &Rule)> {
         let mut counts = BTreeMap::new();

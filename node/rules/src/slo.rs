@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use oteld_api::analysis::Symptom;
 use oteld_api::slos::{Slo, SloQueries, WINDOW_VARIABLE};
 use oteld_query::QueryError;
 use oteld_query::duration::prometheus_duration_ms;
 
-use crate::group::{Group, Language, Rule, RuleKind};
+use crate::group::{Group, Rule, RuleKind};
 
 /// The label that has the name of the SLO, on its series and alerts.
 pub const SLO_LABEL: &str = "slo";
@@ -86,21 +87,20 @@ impl Objective {
     pub(crate) fn group(&self) -> Group {
         let recording = WINDOWS.iter().map(|window| self.recording_rule(window));
         let alerting = ALERTS.iter().map(|(severity, burns)| self.alerting_rule(severity, burns));
-        Group {
-            name: format!("slo/{}", self.slo.name),
-            interval_ms: None,
-            query_offset_ms: None,
-            limit: 0,
-            rules: recording.chain(alerting).collect(),
-            slo: Some(self.slo.clone()),
-        }
+        let group = Group::new(format!("slo/{}", self.slo.name), recording.chain(alerting).collect());
+        Group { slo: Some(self.slo.clone()), ..group }
     }
 
     fn recording_rule(&self, window: &str) -> Rule {
-        let service = self.slo.service.clone().map(|service| ("service_name".to_owned(), service));
-        let labels = [(SLO_LABEL.to_owned(), self.slo.name.clone())].into_iter().chain(service);
+        let Slo { name, service, operation, .. } = &self.slo;
+        let labels =
+            [(SLO_LABEL, Some(name)), ("service_name", service.as_ref()), ("span_name", operation.as_ref())];
+        let labels = labels.into_iter().filter_map(|(label, value)| Some((label.to_owned(), value?.clone())));
         let expression = self.queries.error_ratio.replace(WINDOW_VARIABLE, window);
-        Rule { labels: labels.collect(), ..rule(RuleKind::Recording, ratio_metric(window), expression) }
+        Rule {
+            labels: labels.collect(),
+            ..Rule::promql(RuleKind::Recording, ratio_metric(window), expression)
+        }
     }
 
     fn alerting_rule(&self, severity: &str, burns: &[Burn]) -> Rule {
@@ -112,8 +112,12 @@ impl Objective {
             self.slo.objective,
             rounded(100.0 * self.budget)
         );
-        let annotations = [("summary".to_owned(), summary)].into();
-        Rule { labels, annotations, ..rule(RuleKind::Alerting, self.slo.name.clone(), expression) }
+        let mut annotations = BTreeMap::from([("summary".to_owned(), summary)]);
+        if self.slo.service.is_some() {
+            let symptom = if self.slo.latency.is_some() { Symptom::Latency } else { Symptom::Errors };
+            annotations.insert(Symptom::ANNOTATION.to_owned(), symptom.name().to_owned());
+        }
+        Rule { labels, annotations, ..Rule::promql(RuleKind::Alerting, self.slo.name.clone(), expression) }
     }
 
     fn condition(&self, Burn { long, short, budget_percent }: &Burn) -> String {
@@ -133,20 +137,6 @@ impl Objective {
             )
         };
         format!("({} and {})", exceeds(long), exceeds(short))
-    }
-}
-
-fn rule(kind: RuleKind, name: String, expression: String) -> Rule {
-    Rule {
-        kind,
-        name,
-        language: Language::PromQl,
-        expression,
-        range_ms: None,
-        for_ms: 0,
-        keep_firing_for_ms: 0,
-        labels: BTreeMap::new(),
-        annotations: BTreeMap::new(),
     }
 }
 

@@ -17,14 +17,11 @@ use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Language, Query, RuleKey, Vector};
 
 use super::{Ruler, samples};
-use crate::read::api::MINUTE_NANOS;
-use crate::read::api::clues::find_anomalies;
+use crate::read::api::anomalies::find_anomalies;
 use crate::read::execute;
 use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
 
 const SAMPLES_PER_WRITE: usize = 5000;
-/// The same as the default of the anomaly report, so that an alert and the console agree.
-const ANOMALY_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
 
 pub(super) struct TenantBackend {
     pub ruler: Arc<Ruler>,
@@ -124,8 +121,7 @@ impl TenantBackend {
     /// Returns the score of each service that has an anomaly.
     async fn anomalies(&self, time_ms: i64) -> Result<Answer, QueryError> {
         let end = time_ms.max(0) as u64 * 1_000_000;
-        let window = end.saturating_sub(ANOMALY_WINDOW_NANOS)..end;
-        let report = find_anomalies(&self.ruler.data.read, &self.tenant, window).await?;
+        let report = find_anomalies(&self.ruler.data.read, &self.tenant, end).await?;
         let mut scores = BTreeMap::new();
         for suspect in
             report.services.iter().filter(|of| of.evidence.iter().any(|evidence| evidence.is_anomaly))

@@ -1,5 +1,6 @@
 //! Test fixture: serves a query router from in-memory rows instead of storage nodes.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -84,11 +85,15 @@ impl LeafClient for StubCluster {
         self.layout_start_unix_nano
     }
 
+    fn shard_count_divisor(&self, _: &Range<u64>) -> u32 {
+        self.shard_max + 1
+    }
+
     async fn query(
         &self,
         tenant: &Tenant,
         request: LeafRequest,
-        _: LeafOptions,
+        options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
         let incomplete = match &self.health {
             Health::Healthy => Vec::new(),
@@ -96,7 +101,9 @@ impl LeafClient for StubCluster {
             Health::Failing(error) => return Err(error.clone()),
             Health::Unreachable => std::future::pending().await,
         };
-        let replies = (0..=self.shard_max).map(|shard| self.query_leaf(tenant, Shard(shard), &request));
+        let shards = self.shard_max + 1;
+        let shards = options.sample.map_or(shards, |sample| sample.shards_among(shards));
+        let replies = (0..shards).map(|shard| self.query_leaf(tenant, Shard(shard), &request));
         let memory = QueryMemory::new("query.memory_bytes_max", self.limits.memory_bytes_max);
         Ok(LeafResponses {
             value: replies.collect::<Result<_, _>>()?,

@@ -171,6 +171,9 @@ pub struct AnomalyParameters {
     pub limit: Option<usize>,
     /// Whether to find what sets the failed and slow spans apart, which takes further scans. The default is true.
     pub traits: Option<bool>,
+    /// If the window and the baseline have over twice as many spans, a sample of about this size is compared. The
+    /// default is 1000000.
+    pub spans_max: Option<u64>,
 }
 
 /// The differences between a time window and a baseline.
@@ -180,12 +183,23 @@ pub struct Anomalies {
     pub is_anomalous: bool,
     pub window: Period,
     pub baseline: Period,
+    /// The share of the traces that were compared, if it was a sample. The numbers of traces and spans are then estimates,
+    /// and rare operations can be missing. Error logs are always counted exactly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sampled_share: Option<f64>,
     /// The services that changed, the most likely cause first.
     pub services: Vec<Suspect>,
     /// Sorted by descending total duration.
     pub repeated_calls: Vec<RepeatedCalls>,
     /// Reasons why the result may be partial; empty if it is complete.
     pub warnings: Vec<String>,
+}
+
+impl Anomalies {
+    /// Returns a sentence that states the size of the sample, if the result is an estimate.
+    pub fn sample_note(&self) -> Option<String> {
+        self.sampled_share.map(|share| format!("Estimated from {:.1} % of the traces.", 100.0 * share))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -237,6 +251,9 @@ pub struct Evidence {
     pub expected: f64,
     pub observed: f64,
     pub is_anomaly: bool,
+    /// Whether it would be an anomaly if the previous day had not had the same change.
+    #[serde(default)]
+    pub is_daily: bool,
     /// When an anomaly began, to a fifteenth of the window. It can be before the window.
     pub start: Option<String>,
     pub example_trace_id: Option<String>,
@@ -307,10 +324,38 @@ pub struct RepeatedCalls {
 pub struct ClueParameters {
     /// The service that an alert or a user asks about. The default is any service.
     pub service: Option<String>,
+    /// The span name of one of its operations. The default is all of them.
+    pub operation: Option<String>,
+    /// What the cause must explain. The default is any anomaly.
+    pub symptom: Option<Symptom>,
     /// The start of the window to examine. The default is 15 minutes before its end.
     pub start: Option<Time>,
     /// The end of the window. The default is now.
     pub end: Option<Time>,
+}
+
+/// What is known to be wrong with a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Symptom {
+    Errors,
+    Latency,
+}
+
+impl Symptom {
+    /// The annotation in which an alerting rule states its symptom.
+    pub const ANNOTATION: &str = "symptom";
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Symptom::Errors => "errors",
+            Symptom::Latency => "latency",
+        }
+    }
+
+    pub fn named(name: &str) -> Option<Self> {
+        [Symptom::Errors, Symptom::Latency].into_iter().find(|symptom| symptom.name() == name)
+    }
 }
 
 /// The few facts that explain a fault best, as a notification carries them. Each is absent if there is none.

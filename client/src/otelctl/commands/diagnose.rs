@@ -28,7 +28,7 @@ Examples:
   otelctl diagnose 4bf92f3577b34da6a3ce929d0e0e4736")]
 pub(crate) struct DiagnoseArguments {
     /// Show the critical path and the repeated calls of this trace instead.
-    #[arg(value_parser = trace_id_argument, conflicts_with_all = ["start", "end", "baseline_start", "baseline_end", "limit"])]
+    #[arg(value_parser = trace_id_argument, conflicts_with_all = ["start", "end", "baseline_start", "baseline_end", "limit", "spans_max"])]
     trace_id: Option<String>,
     /// Start the window to examine at this time (default: 15 minutes before its end).
     #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = time_argument)]
@@ -45,6 +45,9 @@ pub(crate) struct DiagnoseArguments {
     /// Show this many services, and this many repeated calls.
     #[arg(long, default_value = "5")]
     limit: usize,
+    /// Compare a sample of about this many spans if there are over twice as many (default: 1000000).
+    #[arg(long, value_name = "N")]
+    spans_max: Option<u64>,
 }
 
 pub(crate) async fn run(
@@ -64,6 +67,7 @@ pub(crate) async fn run(
         baseline_end: arguments.baseline_end.clone(),
         limit: Some(limit),
         traits: None,
+        spans_max: arguments.spans_max,
     };
     let (mut anomalies, limit) =
         Limit::request(arguments.limit, async |limit| client.anomalies(&parameters(limit)).await).await?;
@@ -100,6 +104,9 @@ fn render_anomalies(anomalies: &Anomalies) -> String {
     };
     let mut text =
         format!("window:   {}\nbaseline: {}\n\n", period(&anomalies.window), period(&anomalies.baseline));
+    if let Some(note) = anomalies.sample_note() {
+        text += &format!("{note} --spans-max sets the size of the sample.\n");
+    }
     text += match (anomalies.is_anomalous, anomalies.services.is_empty()) {
         (true, _) => "Anomalies found (marked with !). Services by likelihood of being the cause:\n",
         (false, false) => "No anomalies found. Smaller changes:\n",
@@ -115,7 +122,8 @@ fn render_anomalies(anomalies: &Anomalies) -> String {
                 describe_evidence(evidence)
             );
             if let Some(start) = &evidence.start {
-                text += &format!("    since {}\n", whole_seconds(start));
+                let daily = if evidence.is_daily { ", as on the previous day" } else { "" };
+                text += &format!("    since {}{daily}\n", whole_seconds(start));
             }
             if let Some(spans) = &evidence.spans {
                 text += &format!("    {}\n", printable(&spans.to_string()));

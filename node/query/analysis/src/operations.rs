@@ -12,7 +12,8 @@ use super::breakdown::REPETITIONS_MIN;
 use super::peers::PeerKind;
 use super::timeline::{STEP_BYTES, Sample, Timeline, step_start};
 use super::trace::{
-    KIND_CONSUMER, KIND_SERVER, MARGIN_NANOS, Operation, Operations, Trace, TraceSelection, scan_traces,
+    KIND_CLIENT, KIND_CONSUMER, KIND_SERVER, MARGIN_NANOS, Operation, Operations, TimedSpan, Trace,
+    TraceSelection, scan_traces,
 };
 
 /// A request for the profile of the traces that start in a time range.
@@ -22,7 +23,7 @@ pub struct OperationsRequest {
 }
 
 /// Statistics of the traces of some shards. Its size depends only on the number of operations. Nodes of version
-/// 0.1.0 omit the requests and all timelines.
+/// 0.1.0 omit the requests, all timelines, and how parents depend on their children.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationProfile {
     pub traces: u64,
@@ -100,6 +101,18 @@ pub(super) struct ChildStatistics {
     /// The spans that `parents` counts.
     #[serde(default)]
     pub timeline: Timeline,
+    /// The number of parents that failed together with such a child, and of those that waited for one to end.
+    #[serde(default)]
+    pub failed_parents: u64,
+    #[serde(default)]
+    pub waiting_parents: u64,
+}
+
+impl ChildStatistics {
+    /// Returns whether a slow child makes most of these parents slow.
+    pub(super) fn is_awaited(&self) -> bool {
+        2 * self.waiting_parents > self.parents
+    }
 }
 
 impl Merge for ChildStatistics {
@@ -110,6 +123,8 @@ impl Merge for ChildStatistics {
         self.repeated_ms += other.repeated_ms;
         self.most_calls = self.most_calls.max(other.most_calls);
         self.timeline.add_all(&other.timeline);
+        self.failed_parents += other.failed_parents;
+        self.waiting_parents += other.waiting_parents;
     }
 }
 
@@ -211,22 +226,32 @@ impl Collector {
     }
 
     fn add_children(&mut self, trace: &Trace, index: usize, step: u64) {
-        let parent = trace.spans[index].operation.number;
+        let parent = &trace.spans[index];
         trace.each_child_group(index, &mut self.scratch, |group| {
             let child = trace.spans[group[0]].operation.number;
-            let Entry { statistics, last_trace, .. } = self.children.entry((parent, child)).or_default();
+            let Entry { statistics, last_trace, .. } =
+                self.children.entry((parent.operation.number, child)).or_default();
+            let children = || group.iter().map(|child| &trace.spans[*child]);
             statistics.parents += 1;
+            statistics.failed_parents +=
+                u64::from(parent.has_failed() && children().any(TimedSpan::has_failed));
+            statistics.waiting_parents += u64::from(children().any(|child| waits_for(parent, child)));
             statistics.most_calls = statistics.most_calls.max((group.len() as u64, trace.id));
             let call = Sample::event(enter_trace(last_trace, self.traces));
             self.steps += usize::from(statistics.timeline.add(step, call));
             if group.len() >= REPETITIONS_MIN {
                 statistics.repeating_parents += 1;
                 statistics.repeated_calls += group.len() as u64;
-                statistics.repeated_ms +=
-                    group.iter().map(|child| trace.spans[*child].duration() as f64 / 1e6).sum::<f64>();
+                statistics.repeated_ms += children().map(|child| child.duration() as f64 / 1e6).sum::<f64>();
             }
         });
     }
+}
+
+/// Compares durations and not times, because the clocks of two services can differ.
+fn waits_for(parent: &TimedSpan, child: &TimedSpan) -> bool {
+    // A client that times out has waited too.
+    child.kind != KIND_CONSUMER && (parent.kind == KIND_CLIENT || child.duration() <= parent.duration())
 }
 
 pub fn leaf(context: &LeafContext<'_>, request: &OperationsRequest) -> Result<OperationProfile, QueryError> {

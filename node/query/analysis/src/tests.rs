@@ -428,7 +428,7 @@ fn diagnosis_blames_faulty_service_only_in_unhealthy_window() {
         };
         rows.extend((10..15).map(copy).collect::<Vec<_>>());
     };
-    let [calls] = &repeated_calls(&observe(0, 0, repeat).profile, &baseline.profile)[..] else {
+    let [calls] = &repeated_calls(&observe(0, 0, repeat), &baseline.profile)[..] else {
         panic!("one call repeats")
     };
     assert_eq!((&*calls.child.name, calls.parents, calls.calls_max, calls.is_new), ("call", 150, 6, true));

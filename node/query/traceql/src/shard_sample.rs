@@ -44,6 +44,12 @@ impl ShardSample {
         }
     }
 
+    /// Returns the sample that has about `spans_max` of so many `spans`; `None` if it would save too little.
+    pub fn limited_to(spans_max: u64, spans: u64, of: u32) -> Option<Self> {
+        Self::at_least(spans_max as f64 / spans.max(1) as f64, of)
+            .filter(|sample| sample.share() <= 2.0 * SHARE_MAX)
+    }
+
     fn at_least(share: f64, of: u32) -> Option<Self> {
         let sampled = ((share * f64::from(of)).ceil() as u32).max(1);
         (sampled < of).then_some(ShardSample { sampled, of })

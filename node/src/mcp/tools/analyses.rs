@@ -40,9 +40,12 @@ impl Tool for Diagnose {
         let [start, end] =
             [self.baseline_start, self.baseline_end].map(|text| text.map(|text| bound(&text.into()).0));
         let parameters = [("baseline_start", start.as_deref()), ("baseline_end", end.as_deref())];
-        let Anomalies { is_anomalous, window, baseline, services, repeated_calls, .. } =
-            call.get(ANOMALIES_PATH, &parameters).await?;
+        let anomalies: Anomalies = call.get(ANOMALIES_PATH, &parameters).await?;
         let report = &mut call.report;
+        if let Some(note) = anomalies.sample_note() {
+            report.line(note);
+        }
+        let Anomalies { is_anomalous, window, baseline, services, repeated_calls, .. } = anomalies;
         report.line(format!(
             "{} traces, compared with {} from {} to {}",
             window.traces,
@@ -56,7 +59,7 @@ impl Tool for Diagnose {
                 "Cannot tell whether the system is healthy. Choose a range and a baseline that both have traces, or call \
                  `errors`."
             }
-            (false, false) => "No anomalies. These changes are small, and are normal in a healthy system:",
+            (false, false) => "No anomalies. These changes are small or daily, and are normal in a healthy system:",
             (false, true) => "No anomalies, and no changes.",
         });
         let rows = services.iter().take(SUSPECTS_MAX).zip(1..).flat_map(|(suspect, rank)| {
@@ -79,9 +82,9 @@ impl Tool for Diagnose {
     }
 }
 
-fn evidence(
-    Evidence { kind, subject, expected, observed, is_anomaly, start, example_trace_id, spans }: &Evidence,
-) -> Vec<String> {
+fn evidence(of: &Evidence) -> Vec<String> {
+    let Evidence { kind, subject, expected, observed, is_anomaly, is_daily, start, example_trace_id, spans } =
+        of;
     let times = || format!("{} instead of {}", duration(*observed), duration(*expected));
     let counts = |noun| format!("{} {noun} instead of {expected:.0}", number(*observed));
     let change = match kind {
@@ -95,7 +98,8 @@ fn evidence(
         EvidenceKind::MissingSpans => counts("spans"),
     };
     let example = example_trace_id.as_ref().map(|id| format!(" (trace {id})")).unwrap_or_default();
-    let since = start.as_ref().map(|start| format!(" since {}", time(start))).unwrap_or_default();
+    let daily = if *is_daily { ", as on the previous day" } else { "" };
+    let since = start.as_ref().map(|start| format!(" since {}{daily}", time(start))).unwrap_or_default();
     let line =
         format!("  {} {change}{since}: {}{example}", if *is_anomaly { '!' } else { '-' }, short(subject));
     [line].into_iter().chain(spans.as_ref().map(|spans| format!("    {spans}"))).collect()

@@ -5,27 +5,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_api::analysis::{self as api, AnomalyParameters};
+use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
+use oteld_query::analysis::baseline::{History, LAST_HOUR};
 use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation, RepeatedCalls, Suspect};
+use oteld_query::traceql::ShardSample;
 use tokio::time::Instant;
 
 use super::analyses::call;
-use super::baseline::{Baseline, default_baseline, observe};
+use super::baseline::{Baseline, choose_sample, default_baseline, observe};
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, invalid};
-use super::traits::SpanSelection;
+use super::traits::{Periods, SpanSelection};
 use crate::read::execute::merge;
+use crate::read::leaf_client::ReadState;
 
 pub(super) const DEFAULT_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
+const DAY_NANOS: u64 = 24 * HOUR_NANOS;
 /// The number of services, and of anomalies per service, whose spans are compared. Each comparison scans twice.
 const EXPLAINED_MAX: usize = 3;
+/// The number of changes that are reported for each service.
+const EVIDENCE_MAX: usize = 5;
+/// The size of a sample, which bounds the cost of a diagnosis. It has some hundred spans of an operation with 0.1 % of them.
+pub(super) const DEFAULT_SPANS_MAX: u64 = 1_000_000;
 
 /// The comparison of a window with its baseline.
 pub(super) struct Diagnosis {
     pub time_unix_nano: Range<u64>,
     pub window: Arc<Observation>,
     pub baseline: Baseline,
+    /// The shards whose traces were read, unless all were.
+    pub sample: Option<ShardSample>,
     /// The most likely cause first.
     pub suspects: Vec<Suspect>,
     repeated_calls: Vec<RepeatedCalls>,
@@ -41,26 +52,60 @@ impl Diagnosis {
         context: &Context,
         time_unix_nano: Range<u64>,
         baseline_unix_nano: Option<Range<u64>>,
+        spans_max: u64,
     ) -> Result<Self, QueryError> {
-        let window = observe(context, &time_unix_nano).await?.map(Arc::new);
+        let last_hour = History::time(time_unix_nano.start, &LAST_HOUR);
+        let periods = [&time_unix_nano, baseline_unix_nano.as_ref().unwrap_or(&last_hour)];
+        let sample = choose_sample(context, periods, spans_max).await?;
+        let window = observe(context, &time_unix_nano, sample).await?.map(Arc::new);
         let baseline = match baseline_unix_nano {
             Some(time) => {
-                let found = observe(context, &time).await?;
+                let found = observe(context, &time, sample).await?;
                 found.map(|observation| Baseline { time_unix_nano: time, observation, history: None })
             }
-            None => default_baseline(context, time_unix_nano.start, &window.value).await?,
+            None => default_baseline(context, time_unix_nano.start, &window.value, sample).await?,
         };
         let compare = move || {
             let Baseline { observation, history, .. } = &baseline.value;
             Diagnosis {
                 time_unix_nano,
                 suspects: diagnosis::rank_services(&window.value, observation, history.as_ref()),
-                repeated_calls: diagnosis::repeated_calls(&window.value.profile, &observation.profile),
+                repeated_calls: diagnosis::repeated_calls(&window.value, &observation.profile),
                 window: window.value,
                 baseline: baseline.value,
+                sample,
                 incomplete: distinct([window.incomplete, baseline.incomplete].concat()),
                 _budgets: [window.budget, baseline.budget],
             }
+        };
+        Ok(merge(&context.state, compare).await)
+    }
+
+    /// Clears the anomalies that the previous day had too. If that day cannot be read, they remain, with a warning.
+    pub(super) async fn excuse_daily_changes(&mut self, context: &Context) {
+        if !self.suspects.iter().any(Suspect::is_anomalous) {
+            return;
+        }
+        match self.rank_previous_day(context).await {
+            Ok(previous) => diagnosis::excuse_daily_changes(&mut self.suspects, &previous),
+            Err(error) => {
+                self.incomplete.push(format!("cannot tell whether the anomalies occur daily: {error}"))
+            }
+        }
+    }
+
+    /// Fails if a shard is missing, because that would look like a change.
+    async fn rank_previous_day(&self, context: &Context) -> Result<Vec<Suspect>, QueryError> {
+        let a_day_earlier =
+            |time: &Range<u64>| time.start.saturating_sub(DAY_NANOS)..time.end.saturating_sub(DAY_NANOS);
+        let window =
+            observe(context, &a_day_earlier(&self.time_unix_nano), self.sample).await?.require_complete()?;
+        let baseline = observe(context, &a_day_earlier(&self.baseline.time_unix_nano), self.sample)
+            .await?
+            .require_complete()?;
+        let compare = move || {
+            let _charged = (window.budget, baseline.budget);
+            diagnosis::rank_services(&window.value, &baseline.value, None)
         };
         Ok(merge(&context.state, compare).await)
     }
@@ -69,7 +114,7 @@ impl Diagnosis {
     pub(super) fn report(&self, limit: usize) -> api::Anomalies {
         let mut warnings = self.incomplete.clone();
         let mut period = |name: &str, time: &Range<u64>, observation: &Observation| {
-            let traces = observation.profile.traces;
+            let traces = observation.extrapolate(observation.profile.traces as f64) as u64;
             if traces == 0 {
                 warnings
                     .push(format!("the {name} has no traces, so latencies and failures were not compared"));
@@ -80,10 +125,16 @@ impl Diagnosis {
             is_anomalous: self.suspects.iter().any(Suspect::is_anomalous),
             window: period("window", &self.time_unix_nano, &self.window),
             baseline: period("baseline", &self.baseline.time_unix_nano, &self.baseline.observation),
+            sampled_share: self.window.sampled_share,
             services: self.suspects.iter().take(limit).map(suspect).collect(),
             repeated_calls: self.repeated_calls.iter().take(limit).cloned().map(repeated_calls).collect(),
             warnings,
         }
+    }
+
+    pub(super) fn periods(&self) -> Periods {
+        let baseline = self.baseline.time_unix_nano.clone();
+        Periods { window: self.time_unix_nano.clone(), baseline, sample: self.sample }
     }
 
     /// Adds the spans of the first anomalies to a [report](Self::report).
@@ -97,8 +148,7 @@ impl Diagnosis {
                     report.warnings.push(warning.to_owned());
                     return Ok(());
                 }
-                let found =
-                    selection.explain(context, &self.time_unix_nano, &self.baseline.time_unix_nano).await?;
+                let found = selection.explain(context, &self.periods()).await?;
                 reported.evidence[index].spans = found.value;
                 report.warnings.extend(found.incomplete);
             }
@@ -109,9 +159,24 @@ impl Diagnosis {
 
 /// Returns the spans of the first anomalies that have any, each with its position in the evidence.
 fn explicable_anomalies(suspect: &Suspect) -> Vec<(usize, SpanSelection)> {
-    let anomalies = suspect.evidence.iter().enumerate().filter(|(_, evidence)| evidence.is_anomaly);
+    let anomalies =
+        suspect.evidence.iter().take(EVIDENCE_MAX).enumerate().filter(|(_, evidence)| evidence.is_anomaly);
     let with_spans = anomalies.filter_map(|(index, evidence)| Some((index, SpanSelection::of(evidence)?)));
     with_spans.take(EXPLAINED_MAX).collect()
+}
+
+/// Compares the default window before `end_unix_nano` with its default baseline. The result has all services, but not the
+/// spans of their evidence.
+pub(crate) async fn find_anomalies(
+    read: &ReadState,
+    tenant: &Tenant,
+    end_unix_nano: u64,
+) -> Result<api::Anomalies, QueryError> {
+    let window = end_unix_nano.saturating_sub(DEFAULT_WINDOW_NANOS)..end_unix_nano;
+    let context = Context::new(read, tenant);
+    let mut diagnosis = Diagnosis::run(&context, window, None, DEFAULT_SPANS_MAX).await?;
+    diagnosis.excuse_daily_changes(&context).await;
+    Ok(diagnosis.report(usize::MAX))
 }
 
 pub(super) fn distinct(mut warnings: Vec<String>) -> Vec<String> {
@@ -121,7 +186,8 @@ pub(super) fn distinct(mut warnings: Vec<String>) -> Vec<String> {
 }
 
 pub(super) async fn report(ApiRequest(context, parameters): ApiRequest<AnomalyParameters>) -> ApiResult {
-    let AnomalyParameters { start, end, baseline_start, baseline_end, limit, traits } = &parameters;
+    let AnomalyParameters { start, end, baseline_start, baseline_end, limit, traits, spans_max } =
+        &parameters;
     let limit = context.limit(*limit, 10)?;
     let window = context.named_range(["start", "end"], [start, end], DEFAULT_WINDOW_NANOS, None)?;
     if window.start == 0 && baseline_end.is_none() {
@@ -135,7 +201,14 @@ pub(super) async fn report(ApiRequest(context, parameters): ApiRequest<AnomalyPa
     let baseline =
         context.named_range(names, [baseline_start, baseline_end], HOUR_NANOS, Some(window.start))?;
     let is_chosen = baseline_start.is_some() || baseline_end.is_some();
-    let diagnosis = Diagnosis::run(&context, window, is_chosen.then_some(baseline)).await?;
+    if *spans_max == Some(0) {
+        return Err(invalid("spans_max", "it must be at least 1").into());
+    }
+    let spans_max = spans_max.unwrap_or(DEFAULT_SPANS_MAX);
+    let mut diagnosis = Diagnosis::run(&context, window, is_chosen.then_some(baseline), spans_max).await?;
+    if !is_chosen {
+        diagnosis.excuse_daily_changes(&context).await;
+    }
     let mut body = diagnosis.report(limit);
     if traits.unwrap_or(true) {
         // The anomalies are useful without their traits.
@@ -148,7 +221,7 @@ pub(super) async fn report(ApiRequest(context, parameters): ApiRequest<AnomalyPa
 }
 
 fn suspect(Suspect { service, is_peer, score, evidence }: &Suspect) -> api::Suspect {
-    let evidence = evidence.iter().map(convert).collect();
+    let evidence = evidence.iter().take(EVIDENCE_MAX).map(convert).collect();
     api::Suspect { service: service.clone(), is_peer: *is_peer, score: *score, evidence }
 }
 
@@ -168,6 +241,7 @@ fn convert(evidence: &Evidence) -> api::Evidence {
         expected: evidence.expected,
         observed: evidence.observed,
         is_anomaly: evidence.is_anomaly,
+        is_daily: evidence.is_daily,
         start: evidence.start_unix_nano.map(timestamp),
         example_trace_id: evidence.example_trace_id.map(hex::encode),
         spans: None,

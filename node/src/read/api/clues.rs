@@ -1,21 +1,25 @@
 //! Finds the few facts that explain a fault best, for notifications and for their endpoint.
 
 use std::ops::Range;
+use std::time::Duration;
 
-use oteld_api::analysis::{Anomalies, ClueParameters, Clues, LogClue, TraceClue};
+use oteld_api::analysis::{self as api, ClueParameters, Clues, LogClue, TraceClue};
 use oteld_columnar::model::{SpanRow, Tenant, service_name};
-use oteld_query::QueryError;
-use oteld_query::analysis::diagnosis::{Evidence, EvidenceKind, Suspect, dependencies};
+use oteld_query::analysis::diagnosis::{
+    Cause, Evidence, EvidenceKind, SlowestRequest, Subject, Symptom, likely_cause, slowest_request,
+};
 use oteld_query::analysis::errors::{ErrorGroup, ErrorSource, ErrorsRequest};
 use oteld_query::analysis::trace::with_margin;
 use oteld_query::analysis::{Operation, failure};
+use oteld_query::{QueryError, QueryErrorKind};
+use tokio::time::{Instant, timeout_at};
 
 use super::analyses::group_errors;
-use super::anomalies::{DEFAULT_WINDOW_NANOS, Diagnosis, distinct};
+use super::anomalies::{DEFAULT_SPANS_MAX, DEFAULT_WINDOW_NANOS, Diagnosis, distinct};
 use super::logs::{LogFilter, newest};
-use super::render::respond;
+use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, invalid};
-use super::traits::SpanSelection;
+use super::traits::{Periods, SpanSelection};
 use crate::read::execute;
 use crate::read::leaf_client::{QueryOutcome, ReadState};
 
@@ -23,48 +27,71 @@ use crate::read::leaf_client::{QueryOutcome, ReadState};
 const TEXT_BYTES_MAX: usize = 300;
 
 pub(super) async fn report(ApiRequest(context, parameters): ApiRequest<ClueParameters>) -> ApiResult {
-    let ClueParameters { service, start, end } = &parameters;
+    let ClueParameters { service, operation, symptom, start, end } = parameters;
     if service.as_deref() == Some("") {
         return Err(invalid("service", "it is empty").into());
     }
-    let window = context.named_range(["start", "end"], [start, end], DEFAULT_WINDOW_NANOS, None)?;
-    let body = find_clues(&context.state, &context.tenant, service.as_deref(), window).await?;
+    if operation.is_some() && service.is_none() {
+        return Err(invalid("operation", "it needs a `service`").into());
+    }
+    let window = context.named_range(["start", "end"], [&start, &end], DEFAULT_WINDOW_NANOS, None)?;
+    let subject = Subject { service, operation, symptom: symptom.map(convert_symptom) };
+    let timeout = Duration::from_millis(context.state.limits.timeout_ms);
+    let body = find_clues(&context.state, &context.tenant, &subject, window, timeout).await?;
     Ok(respond(&body, &body.warnings, context.state.leaf_client.budget(&context.tenant))?)
 }
 
-/// Compares a window with its default baseline. The result has all services, but not the spans of their evidence.
-pub(crate) async fn find_anomalies(
-    read: &ReadState,
-    tenant: &Tenant,
-    window_unix_nano: Range<u64>,
-) -> Result<Anomalies, QueryError> {
-    Ok(Diagnosis::run(&Context::new(read, tenant), window_unix_nano, None).await?.report(usize::MAX))
+pub(crate) fn convert_symptom(symptom: api::Symptom) -> Symptom {
+    match symptom {
+        api::Symptom::Errors => Symptom::Errors,
+        api::Symptom::Latency => Symptom::Latency,
+    }
 }
 
-/// Explains the first anomaly of `service` and of what it calls, or else its most frequent error. Without a service, it
-/// explains the first of all anomalies. The clues are empty if there is nothing to explain.
+/// Explains the [`likely_cause`] of a subject. If its service has not changed, it explains the slowest request or the most
+/// frequent error. The clues are empty if there is nothing to explain, and are those found so far after `timeout`.
 ///
 /// # Errors
 /// Fails only if it has no service and cannot search for anomalies. Other failures become warnings.
 pub(crate) async fn find_clues(
     read: &ReadState,
     tenant: &Tenant,
-    service: Option<&str>,
+    subject: &Subject,
     window_unix_nano: Range<u64>,
+    timeout: Duration,
 ) -> Result<Clues, QueryError> {
     let context = Context::new(read, tenant);
-    let mut search = Search { context, window: window_unix_nano, baseline: 0..0, warnings: Vec::new() };
+    let started = Instant::now();
+    let mut search = Search {
+        context: &context,
+        periods: Periods { window: window_unix_nano.clone(), baseline: 0..0, sample: None },
+        deadline: started + timeout,
+        warnings: Vec::new(),
+    };
+
+    // The other queries are much faster, and give some clues without a diagnosis.
+    let diagnosis = Diagnosis::run(&context, window_unix_nano, None, DEFAULT_SPANS_MAX);
     let mut lead = None;
-    match Diagnosis::run(&search.context, search.window.clone(), None).await {
-        Ok(diagnosis) => {
-            lead = Lead::of_diagnosis(&diagnosis, service);
-            search.baseline = diagnosis.baseline.time_unix_nano;
+    let diagnosis_deadline = started + timeout * 3 / 4;
+    match within(diagnosis_deadline, Box::pin(diagnosis)).await {
+        Ok(mut diagnosis) => {
+            // Even a daily change can explain a symptom.
+            if subject.symptom.is_none() {
+                _ = timeout_at(diagnosis_deadline, Box::pin(diagnosis.excuse_daily_changes(&context))).await;
+            }
+            lead = Lead::of_diagnosis(&diagnosis, subject);
+            if lead.is_some() {
+                search.periods = diagnosis.periods();
+            }
+            search.periods.baseline = diagnosis.baseline.time_unix_nano;
             search.warnings = diagnosis.incomplete;
         }
-        Err(error) if service.is_none() => return Err(error),
+        Err(error) if subject.service.is_none() => return Err(error),
         Err(error) => search.warnings.push(format!("cannot search for anomalies: {error}")),
     }
-    if let (None, Some(service)) = (&lead, service) {
+    if let (None, Some(service)) = (&lead, &subject.service)
+        && subject.symptom != Some(Symptom::Latency)
+    {
         lead = search.most_frequent_error(service).await;
     }
     let clues = match lead {
@@ -74,6 +101,14 @@ pub(crate) async fn find_clues(
     Ok(Clues { warnings: distinct(search.warnings), ..clues })
 }
 
+async fn within<T>(
+    deadline: Instant,
+    query: impl Future<Output = Result<T, QueryError>>,
+) -> Result<T, QueryError> {
+    let late = |_| QueryError::new(QueryErrorKind::Timeout, "the time for the clues has run out");
+    timeout_at(deadline, query).await.map_err(late)?
+}
+
 /// A likely cause, and where to look for its other clues.
 struct Lead {
     service: String,
@@ -81,36 +116,60 @@ struct Lead {
     /// If it is absent, the failed span of the trace selects the spans.
     spans: Option<SpanSelection>,
     trace_id: Option<[u8; 16]>,
-    /// The time of an error log of the service that belongs to the cause, in Unix nanoseconds.
-    log_unix_nano: Option<u64>,
-    /// Whether the cause is an error, so that any error log of the service is better than none.
-    is_error: bool,
+    /// The log to show if the trace has no error log, or if the cause is that log.
+    log: Option<LogClue>,
+    is_log: bool,
 }
 
 impl Lead {
-    fn of_diagnosis(diagnosis: &Diagnosis, service: Option<&str>) -> Option<Self> {
-        let observations = [&*diagnosis.window, &diagnosis.baseline.observation];
-        let related = service.map(|service| dependencies(service, &observations));
-        let is_related =
-            |suspect: &&Suspect| related.as_ref().is_none_or(|all| all.contains(&*suspect.service));
-        let suspect = diagnosis.suspects.iter().filter(is_related).find(|suspect| suspect.is_anomalous())?;
+    fn of_diagnosis(diagnosis: &Diagnosis, subject: &Subject) -> Option<Self> {
+        let Some(Cause { suspect, evidence }) = likely_cause(&diagnosis.suspects, &diagnosis.window, subject)
+        else {
+            let is_slow = subject.service.is_some() && subject.symptom == Some(Symptom::Latency);
+            return slowest_request(&diagnosis.window, subject).filter(|_| is_slow).map(Lead::of_request);
+        };
 
-        // A failed trace usually shows the slowness too, and has an error message.
-        let anomalies = suspect.evidence.iter().filter(|evidence| evidence.is_anomaly);
-        let evidence = anomalies.min_by_key(|evidence| evidence.kind != EvidenceKind::Failures)?;
-        let group = diagnosis.window.error_logs.groups.values().find(|group| {
-            evidence.kind == EvidenceKind::ErrorLogs
-                && group.service == suspect.service
-                && group.signature == evidence.subject
-        });
+        // A log that is no more frequent than usual is noise.
+        let is_log = evidence.kind == EvidenceKind::ErrorLogs;
+        let mut logs = suspect.evidence.iter().filter(|of| of.kind == EvidenceKind::ErrorLogs);
+        let signature = if is_log { Some(evidence) } else { logs.next() }.map(|of| &of.subject);
+        let mut groups = diagnosis.window.error_logs.groups.values();
+        let group =
+            groups.find(|group| group.service == suspect.service && Some(&group.signature) == signature);
+        let is_estimate =
+            diagnosis.sample.is_some() && evidence.kind.counts_spans() && evidence.observed > 0.0;
         Some(Lead {
             service: suspect.service.clone(),
-            change: describe_change(evidence),
+            change: format!("{}{}", if is_estimate { "about " } else { "" }, describe_change(evidence)),
             spans: SpanSelection::of(evidence),
             trace_id: evidence.example_trace_id,
-            log_unix_nano: group.map(|group| group.last_unix_nano),
-            is_error: evidence.kind == EvidenceKind::Failures,
+            log: group.map(latest_log),
+            is_log,
         })
+    }
+
+    fn of_request(SlowestRequest { operation, duration_ms, trace_id }: SlowestRequest<'_>) -> Self {
+        let name = first_line(&operation.name);
+        Lead {
+            service: operation.service.clone(),
+            change: format!("nothing is slower than usual; a request of {name} took {duration_ms:.0} ms"),
+            spans: None,
+            trace_id: Some(trace_id),
+            log: None,
+            is_log: false,
+        }
+    }
+}
+
+fn error_logs(service: &str) -> LogFilter<'_> {
+    LogFilter { service: Some(service), level: Some("error"), ..LogFilter::default() }
+}
+
+fn latest_log(group: &ErrorGroup) -> LogClue {
+    LogClue {
+        time: timestamp(group.last_unix_nano),
+        line: first_line(&group.latest.message).to_owned(),
+        query: error_logs(&group.service).query(),
     }
 }
 
@@ -144,15 +203,14 @@ fn first_line(text: &str) -> &str {
 }
 
 /// The queries for the clues of one window.
-struct Search {
-    context: Context,
-    window: Range<u64>,
-    /// Empty if it is unknown.
-    baseline: Range<u64>,
+struct Search<'a> {
+    context: &'a Context,
+    periods: Periods,
+    deadline: Instant,
     warnings: Vec<String>,
 }
 
-impl Search {
+impl Search<'_> {
     /// Returns the result of a query, and keeps its warnings or its error.
     fn accept<T>(&mut self, action: &str, result: Result<QueryOutcome<T>, QueryError>) -> Option<T> {
         match result {
@@ -169,55 +227,62 @@ impl Search {
 
     async fn most_frequent_error(&mut self, service: &str) -> Option<Lead> {
         let request = ErrorsRequest {
-            time_unix_nano: self.window.clone(),
+            time_unix_nano: self.periods.window.clone(),
             service: Some(service.to_owned()),
             ..ErrorsRequest::default()
         };
-        let found = group_errors(&self.context, request).await;
+        let found = within(self.deadline, group_errors(self.context, request)).await;
         let groups = self.accept("group the errors", found)?.groups;
-        let is_span = |group: &ErrorGroup| group.source == ErrorSource::Span;
-        let first = groups.values().max_by_key(|group| (group.count, is_span(group)))?;
-        let of_spans = groups.values().filter(|group| is_span(group)).max_by_key(|group| group.count);
+        let [of_spans, of_logs] = [ErrorSource::Span, ErrorSource::Log].map(|source| {
+            groups.values().filter(|group| group.source == source).max_by_key(|group| group.count)
+        });
+        let first = of_spans.or(of_logs)?;
         Some(Lead {
             service: service.to_owned(),
             change: describe_errors(first),
             spans: None,
-            trace_id: of_spans.unwrap_or(first).examples.first().map(|(_, trace_id)| *trace_id),
-            log_unix_nano: (!is_span(first)).then_some(first.last_unix_nano),
-            is_error: true,
+            trace_id: first.examples.first().map(|(_, trace_id)| *trace_id),
+            log: of_logs.map(latest_log),
+            is_log: of_spans.is_none(),
         })
     }
 
-    async fn follow(&mut self, mut lead: Lead) -> Clues {
+    async fn follow(&mut self, lead: Lead) -> Clues {
         // The trace of a log record may not be stored, and a link to it would not work.
         let rows = self.read_trace(lead.trace_id).await;
         let trace = rows.first().map(|row| TraceClue {
             trace_id: hex::encode(row.span.trace_id),
             is_failed: rows.iter().any(|row| failure::has_failed(&row.span)),
         });
-        let spans = lead.spans.take().or_else(|| failed_spans_like(&rows, &lead.service));
+        let mut log = lead.log;
+        if let Some(trace) = trace.as_ref().filter(|_| !lead.is_log) {
+            log = self.find_log(&lead.service, &trace.trace_id).await.or(log);
+        }
+
+        // The slowest query runs last.
+        let spans = lead.spans.or_else(|| failed_spans_like(&rows, &lead.service));
         let mut traits = Vec::new();
         if let Some(spans) = &spans {
-            let found = spans.explain(&self.context, &self.window, &self.baseline).await;
+            let found = within(self.deadline, spans.explain(self.context, &self.periods)).await;
             let affected = self.accept("compare the attributes of the affected spans", found).flatten();
             traits.extend(affected.into_iter().flat_map(|affected| affected.traits).map(|of| of.text));
         }
         Clues {
-            log: self.find_log(&lead, trace.as_ref()).await,
             cause: Some(format!("{}: {}", lead.service, lead.change)),
             service: Some(lead.service),
             traits,
             spans_query: spans.as_ref().map(SpanSelection::query),
             trace,
+            log,
             warnings: Vec::new(),
         }
     }
 
     async fn read_trace(&mut self, trace_id: Option<[u8; 16]>) -> Vec<SpanRow> {
-        let Context { state, tenant, .. } = &self.context;
-        let found =
-            execute::traceql::by_id(state, tenant, trace_id.into_iter().collect(), with_margin(&self.window))
-                .await;
+        let Context { state, tenant, .. } = self.context;
+        let time = with_margin(&self.periods.window);
+        let query = execute::traceql::by_id(state, tenant, trace_id.into_iter().collect(), time);
+        let found = within(self.deadline, query).await;
         self.accept("read the example trace", found)
             .into_iter()
             .flat_map(|traces| traces.into_values())
@@ -225,24 +290,12 @@ impl Search {
             .collect()
     }
 
-    /// Returns the log of the cause, or else an error log of the trace, or else the newest one of the service.
-    async fn find_log(&mut self, lead: &Lead, trace: Option<&TraceClue>) -> Option<LogClue> {
-        let of_service =
-            LogFilter { service: Some(&lead.service), level: Some("error"), ..LogFilter::default() };
-        let mut attempts = Vec::new();
-        if let Some(time) = lead.log_unix_nano {
-            attempts.push((of_service.query(), time..time + 1));
-        }
-        if let Some(trace) = trace {
-            let of_trace = LogFilter { trace_id: Some(&trace.trace_id), ..of_service };
-            attempts.push((of_trace.query(), with_margin(&self.window)));
-            attempts.push((LogFilter { service: None, ..of_trace }.query(), with_margin(&self.window)));
-        }
-        if lead.is_error {
-            attempts.push((of_service.query(), self.window.clone()));
-        }
-        for (query, time) in attempts {
-            let found = newest(&self.context, query.clone(), time, 1, Ok).await;
+    /// Returns an error log of a trace, preferably of `service`.
+    async fn find_log(&mut self, service: &str, trace_id: &str) -> Option<LogClue> {
+        let of_trace = LogFilter { trace_id: Some(trace_id), ..error_logs(service) };
+        for query in [of_trace.query(), LogFilter { service: None, ..of_trace }.query()] {
+            let search = newest(self.context, query.clone(), with_margin(&self.periods.window), 1, Ok);
+            let found = within(self.deadline, search).await;
             if let Some(record) = self.accept("search the error logs", found)?.pop() {
                 return Some(LogClue { time: record.time, line: first_line(&record.body).to_owned(), query });
             }

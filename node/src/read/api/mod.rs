@@ -11,7 +11,7 @@ mod metrics;
 mod analyses;
 mod baseline;
 mod traits;
-mod anomalies;
+pub(crate) mod anomalies;
 pub(crate) mod clues;
 mod services;
 mod rollups;

@@ -9,7 +9,7 @@ use oteld_query::analysis::traits::{Sides, Trait, find_traits};
 use oteld_query::analysis::{Operation, failure};
 use oteld_query::promql::quoted;
 use oteld_query::traceql::metrics::Intervals;
-use oteld_query::traceql::{self, MetricsExecution};
+use oteld_query::traceql::{self, MetricsExecution, ShardSample};
 
 use super::request::Context;
 use crate::read::execute;
@@ -19,6 +19,14 @@ use crate::read::leaf_client::QueryOutcome;
 const VALUES_MAX: usize = 10;
 /// The number of a peer's callers whose spans are compared.
 const OPERATIONS_MAX: usize = 10;
+
+/// The traces in which spans are compared.
+pub(super) struct Periods {
+    pub window: Range<u64>,
+    /// Empty if it is unknown.
+    pub baseline: Range<u64>,
+    pub sample: Option<ShardSample>,
+}
 
 /// The failed or slow spans of some operations.
 pub(super) struct SpanSelection {
@@ -58,14 +66,13 @@ impl SpanSelection {
         format!("{{ {} && {} }}", self.operations, self.condition())
     }
 
-    /// Finds the traits of the selected spans in `window`. The result is `None` if there are no such spans.
+    /// Finds the traits of the selected spans in the window. The result is `None` if there are no such spans.
     pub(super) async fn explain(
         &self,
         context: &Context,
-        window: &Range<u64>,
-        baseline: &Range<u64>,
+        Periods { window, baseline, sample }: &Periods,
     ) -> Result<QueryOutcome<Option<api::AffectedSpans>>, QueryError> {
-        let mut now = self.compare(context, window.clone(), &self.condition()).await?;
+        let mut now = self.compare(context, window.clone(), *sample, &self.condition()).await?;
         if now.value.selection.spans == 0 {
             return Ok(now.map(|_| None));
         }
@@ -73,7 +80,7 @@ impl SpanSelection {
         let before = baseline.start..baseline.end.min(window.start);
         let mut earlier = Sides::default();
         if !before.is_empty() {
-            let found = self.compare(context, before, "true").await?;
+            let found = self.compare(context, before, *sample, "true").await?;
             now.incomplete.extend(found.incomplete);
             earlier = found.value;
         }
@@ -81,7 +88,7 @@ impl SpanSelection {
             Some(api::AffectedSpans {
                 query: format!("{{ {} }}", self.operations),
                 slower_than_ms: self.slower_than_ms,
-                count: selection.spans,
+                count: (selection.spans as f64 / sample.map_or(1.0, ShardSample::share)) as u64,
                 traits: find_traits(&selection, &[&baseline, &earlier.selection])
                     .into_iter()
                     .map(convert)
@@ -90,17 +97,19 @@ impl SpanSelection {
         }))
     }
 
-    /// Counts exactly, because the test of a trait's significance needs true counts.
+    /// Does not extrapolate, because the test of a trait's significance needs true counts.
     async fn compare(
         &self,
         context: &Context,
         time: Range<u64>,
+        sample: Option<ShardSample>,
         condition: &str,
     ) -> Result<QueryOutcome<Sides>, QueryError> {
         let text = format!("{{ {} }} | compare({{ {condition} }}, {VALUES_MAX})", self.operations);
         let query = traceql::parse_metrics(&text, context.state.limits.query_length_max)?;
         let execution = MetricsExecution::new(query, Intervals::one(time), 0);
-        let found = execute::traceql::metrics(&context.state, &context.tenant, execution).await?;
+        let found =
+            execute::traceql::metrics_of_sample(&context.state, &context.tenant, sample, execution).await?;
         Ok(execute::merge(&context.state, move || found.map(|result| Sides::of(&result.series))).await)
     }
 }

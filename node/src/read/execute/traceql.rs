@@ -13,7 +13,7 @@ use oteld_query::timeline::RangeQuery;
 use oteld_query::traceql::ast::SampleHint;
 use oteld_query::traceql::{
     MetricsExecution, MetricsResult, MetricsRound, NamesReply, NamesRequest, NextSample, SearchReply,
-    SearchRequest, TracesRequest, by_id, names, search,
+    SearchRequest, ShardSample, TracesRequest, by_id, names, search,
 };
 use tokio::time::Instant;
 
@@ -136,7 +136,18 @@ pub(crate) async fn metrics(
     tenant: &Tenant,
     execution: MetricsExecution,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
-    finish(state, fetch(state, tenant, LeafOptions::default(), execution).await?).await
+    metrics_of_sample(state, tenant, None, execution).await
+}
+
+/// Same as [`metrics`], but reads only the shards of `sample`, if there is one. The values are not extrapolated.
+pub(crate) async fn metrics_of_sample(
+    state: &ReadState,
+    tenant: &Tenant,
+    sample: Option<ShardSample>,
+    execution: MetricsExecution,
+) -> Result<QueryOutcome<MetricsResult>, QueryError> {
+    let options = LeafOptions { sample, ..LeafOptions::default() };
+    finish(state, fetch(state, tenant, options, execution).await?).await
 }
 
 /// A metrics query that has all its replies.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oteld_api::analysis::Clues;
+use oteld_api::analysis::{Clues, Symptom};
 use oteld_columnar::model::Tenant;
+use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
-use oteld_rules::notification::{Destination, Entry, Message, Stage};
+use oteld_rules::notification::{Destination, Entry, Episode, Message, Stage};
 use oteld_rules::{AlertState, Language, SLO_LABEL};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -17,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::render::{Evidence, Linked, Notification, NotifiedAlert};
 use super::transport::DeliveryError;
-use crate::read::api::clues::find_clues;
+use crate::read::api::clues::{convert_symptom, find_clues};
 use crate::ruler::links::Links;
 use crate::ruler::{Ruler, timestamp};
 
@@ -25,15 +26,15 @@ use crate::ruler::{Ruler, timestamp};
 const CLUES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Clues are shared by the destinations and attempts of this period.
 const CLUES_VALIDITY: Duration = Duration::from_secs(60);
-/// A message has clues for this many services.
-const CLUE_SERVICES_MAX: usize = 3;
+/// A message has clues for this many services or operations.
+const CLUE_SUBJECTS_MAX: usize = 3;
 /// The clues are about the last 15 minutes, but about no more than 5 minutes before the alert fired.
 const WINDOW_MS_MAX: i64 = 15 * 60_000;
 const LEAD_MS: i64 = 5 * 60_000;
 
-/// The recent clues by tenant and service. An empty service stands for any.
+/// The recent clues by tenant and subject.
 #[derive(Default)]
-pub(in crate::ruler) struct ClueCache(Mutex<BTreeMap<(String, String), Arc<CachedClues>>>);
+pub(in crate::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<CachedClues>>>);
 
 struct CachedClues {
     created: Instant,
@@ -48,11 +49,11 @@ struct FoundClues {
 }
 
 impl ClueCache {
-    fn entry(&self, tenant: &str, service: &str) -> Arc<CachedClues> {
+    fn entry(&self, tenant: &str, subject: &Subject) -> Arc<CachedClues> {
         let mut entries = self.0.lock();
         entries.retain(|_, entry| entry.created.elapsed() < CLUES_VALIDITY);
         let new = || Arc::new(CachedClues { created: Instant::now(), found: OnceCell::new() });
-        entries.entry((tenant.to_owned(), service.to_owned())).or_insert_with(new).clone()
+        entries.entry((tenant.to_owned(), subject.clone())).or_insert_with(new).clone()
     }
 }
 
@@ -64,11 +65,14 @@ struct Current {
     firing: BTreeMap<Labels, (Labels, (Language, String))>,
 }
 
-fn service_of(labels: &Labels) -> &str {
-    [labels.get("service_name"), labels.get("service")]
-        .into_iter()
-        .find(|name| !name.is_empty())
-        .unwrap_or("")
+/// Returns what the clues of an alert must explain.
+fn subject_of(Episode { labels, annotations, .. }: &Episode) -> Subject {
+    let label = |name| Some(labels.get(name).to_owned()).filter(|value| !value.is_empty());
+    let Some(service) = label("service_name").or_else(|| label("service")) else {
+        return Subject::default();
+    };
+    let symptom = Symptom::named(annotations.get(Symptom::ANNOTATION)).map(convert_symptom);
+    Subject { service: Some(service), operation: label("span_name"), symptom }
 }
 
 impl Ruler {
@@ -101,7 +105,7 @@ impl Ruler {
                 started_at_ms: key.started_at_ms,
                 ended_at_ms: episode.ended_at_ms,
                 source_url,
-                evidence: evidence.get(service_of(&episode.labels)).filter(|_| firing.is_some()).cloned(),
+                evidence: evidence.get(&subject_of(episode)).filter(|_| firing.is_some()).cloned(),
             }
         };
         let selector = format!("{{alertname={}}}", serde_json::Value::from(&*message.name));
@@ -129,7 +133,7 @@ impl Ruler {
     ) -> Result<(), DeliveryError> {
         const NAME: &str = "TestNotification";
         let links = self.links(tenant, &destination.options.external_url);
-        let id = self.env.random.next_u128() as u64;
+        let id = self.random_id();
         let alert = NotifiedAlert {
             id,
             fingerprint: xxh3_64_with_seed(tenant.as_bytes(), 0),
@@ -174,64 +178,60 @@ impl Ruler {
         current
     }
 
-    /// Returns the evidence for the services whose alerts began last.
-    async fn evidence<'a>(
-        &self,
-        tenant: &str,
-        message: &'a Message,
-        links: &Links,
-    ) -> BTreeMap<&'a str, Evidence> {
-        let mut services = BTreeMap::new();
+    /// Returns the evidence for the alerts that began last.
+    async fn evidence(&self, tenant: &str, message: &Message, links: &Links) -> BTreeMap<Subject, Evidence> {
+        let mut subjects = BTreeMap::new();
         for entry in message.entries.iter().rev().filter(|entry| entry.episode.ended_at_ms.is_none()) {
-            if services.len() < CLUE_SERVICES_MAX {
-                services.entry(service_of(&entry.episode.labels)).or_insert(entry.key.started_at_ms);
+            if subjects.len() < CLUE_SUBJECTS_MAX {
+                subjects.entry(subject_of(&entry.episode)).or_insert(entry.key.started_at_ms);
             }
         }
         let mut searches = Vec::new();
-        for (service, fired_at_ms) in &services {
-            searches.push(self.cached_clues(tenant, service, *fired_at_ms));
+        for (subject, fired_at_ms) in &subjects {
+            searches.push(self.cached_clues(tenant, subject, *fired_at_ms));
         }
         let found = join_all(searches).await;
-        services
-            .into_keys()
-            .zip(found)
-            .map(|(service, found)| (service, linked(found, service, links)))
-            .collect()
+        let mut evidence = BTreeMap::new();
+        for (subject, found) in subjects.into_keys().zip(found) {
+            let clues = linked(found, subject.service.as_deref(), links);
+            evidence.insert(subject, clues);
+        }
+        evidence
     }
 
-    async fn cached_clues(&self, tenant: &str, service: &str, fired_at_ms: i64) -> FoundClues {
-        let entry = self.clues.entry(tenant, service);
-        entry.found.get_or_init(|| self.search_clues(tenant, service, fired_at_ms)).await.clone()
+    async fn cached_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
+        let entry = self.clues.entry(tenant, subject);
+        entry.found.get_or_init(|| self.search_clues(tenant, subject, fired_at_ms)).await.clone()
     }
 
-    async fn search_clues(&self, tenant: &str, service: &str, fired_at_ms: i64) -> FoundClues {
+    async fn search_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
         let now_ms = self.now_ms();
         let start_ms = (fired_at_ms.min(now_ms) - LEAD_MS).max(now_ms - WINDOW_MS_MAX);
         let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
-        let search = async {
-            let _permit = self.query_permits.acquire().await;
-            let service = Some(service).filter(|name| !name.is_empty());
-            Box::pin(find_clues(&self.data.read, &Tenant::new(tenant), service, window)).await
-        };
+        let started = Instant::now();
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
-        let clues = match timeout(CLUES_TIMEOUT, search).await {
-            Ok(found) => found.unwrap_or_else(|error| failed(error.message)),
-            Err(_) => failed(format!("the search took more than {} s", CLUES_TIMEOUT.as_secs())),
+        let clues = match timeout(CLUES_TIMEOUT, self.query_permits.acquire()).await {
+            Ok(_permit) => {
+                let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
+                let tenant = Tenant::new(tenant);
+                let search = Box::pin(find_clues(&self.data.read, &tenant, subject, window, time_left));
+                search.await.unwrap_or_else(|error| failed(error.message))
+            }
+            Err(_) => failed("the front is busy with the queries of rules".to_owned()),
         };
         FoundClues { clues, range: format!("{}/{}", timestamp(start_ms), timestamp(now_ms)) }
     }
 }
 
 /// Adds a link to each clue.
-fn linked(FoundClues { clues, range }: FoundClues, asked_service: &str, links: &Links) -> Evidence {
+fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, links: &Links) -> Evidence {
     let Clues { service, cause, traits, spans_query, trace, log, warnings } = clues;
     let range = ("range", range.as_str());
     let mut clues = Vec::new();
     if let Some(text) = cause {
         // Nothing ties an anomaly to an alert that names no service.
-        let title = if asked_service.is_empty() { "Anomaly at the same time" } else { "Likely cause" };
-        let service =
-            Some(asked_service).filter(|name| !name.is_empty()).or(service.as_deref()).unwrap_or("");
+        let title = if asked_service.is_none() { "Anomaly at the same time" } else { "Likely cause" };
+        let service = asked_service.or(service.as_deref()).unwrap_or("");
         clues.push(Linked {
             key: "cause",
             title,
@@ -252,7 +252,7 @@ fn linked(FoundClues { clues, range }: FoundClues, asked_service: &str, links: &
         let url = links.query(Language::LogQl, &log.query, &[range]);
         clues.push(Linked { key: "log", title: "Log line", text: log.line, url });
     }
-    if let Some(text) = warnings.into_iter().next().filter(|_| !asked_service.is_empty()) {
+    if let Some(text) = warnings.into_iter().next().filter(|_| asked_service.is_some()) {
         clues.push(Linked { key: "clues_warning", title: "Clues may be missing", text, url: None });
     }
     clues

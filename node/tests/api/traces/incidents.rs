@@ -16,6 +16,10 @@ const SECOND: u64 = 1_000_000_000;
 async fn get<T: DeserializeOwned>(rows: &[Rows], path: &str) -> T {
     let mut cluster = StubCluster::default();
     rows.iter().for_each(|rows| cluster.rows.add(&Tenant::default(), Shard(0), rows.clone()));
+    get_from(&cluster, path).await
+}
+
+async fn get_from<T: DeserializeOwned>(cluster: &StubCluster, path: &str) -> T {
     let request = Request::get(format!("{path}&end={T0}")).body(Body::empty()).unwrap();
     let reply = cluster.serve(oteld::read::api::router(), request).await;
     assert_eq!(reply.status, 200, "{path}: {}", reply.text());
@@ -130,6 +134,14 @@ async fn usual_and_past_failures_keep_the_last_hour() {
 }
 
 #[tokio::test]
+async fn failures_at_the_same_time_each_day_are_no_anomaly() {
+    for (previous, is_daily) in [(1440..1455, true), (1500..1515, false), (1440..1443, false)] {
+        let found: Anomalies = get(&[traffic("pay", 1600, &[0..15, previous])], "/api/v1/anomalies?").await;
+        assert_eq!((found.is_anomalous, found.services[0].evidence[0].is_daily), (!is_daily, is_daily));
+    }
+}
+
+#[tokio::test]
 async fn start_up_without_failures_is_no_baseline() {
     for minutes in [16, 31] {
         let has_failed = |age: u64| age.is_multiple_of(50) && age < 60 * minutes - 70;
@@ -200,5 +212,143 @@ async fn clues_explain_an_anomaly_or_else_the_most_frequent_error() {
     for (minutes, parameters) in [(75, "service=cart"), (10, "")] {
         let clues: Clues = get(&failing_branch(minutes), &format!("/api/v1/clues?{parameters}")).await;
         assert_eq!(clues, Clues::default(), "{parameters}");
+    }
+}
+
+#[tokio::test]
+async fn many_spans_are_compared_by_a_sample_of_shards() {
+    let mut cluster = StubCluster { shard_max: 3, ..StubCluster::default() };
+    for shard in 0..4 {
+        let spans = (1..4500).step_by(5).map(|age| request("pay", age + shard, age < 600 && age % 2 == 0));
+        cluster.rows.add(&Tenant::default(), Shard(shard as u32), Rows::Traces(spans.collect()));
+    }
+    for (spans_max, share) in [(900, Some(0.25)), (1800, Some(0.5)), (1801, None)] {
+        let found: Anomalies = get_from(&cluster, &format!("/api/v1/anomalies?spans_max={spans_max}")).await;
+        let evidence = &found.services[0].evidence[0];
+        assert_eq!((found.sampled_share, found.window.traces, found.baseline.traces), (share, 720, 2880));
+        assert_eq!((evidence.is_anomaly, evidence.observed), (true, 240.0));
+        assert_eq!(evidence.spans.as_ref().unwrap().count, 240);
+    }
+}
+
+/// A span of a generated trace, whose parent is the span before it.
+#[derive(Clone, Copy)]
+struct Hop {
+    service: &'static str,
+    name: &'static str,
+    kind: u8,
+    duration_ms: u64,
+    has_failed: bool,
+}
+
+impl Hop {
+    fn new(service: &'static str, name: &'static str, duration_ms: u64) -> Self {
+        Hop { service, name, kind: 2, duration_ms, has_failed: false }
+    }
+
+    fn failing(self, has_failed: bool) -> Self {
+        Hop { has_failed, ..self }
+    }
+}
+
+/// Returns the spans of 75 minutes. Every 10 seconds, `traces` gets whether the last 10 minutes have begun, and a number.
+fn system(traces: impl Fn(bool, u64) -> Vec<Vec<Hop>>) -> Rows {
+    let mut rows = Vec::new();
+    for number in 0..450 {
+        for (hops, trace) in traces(number < 60, number).into_iter().zip(0_u128..) {
+            for (hop, depth) in hops.into_iter().zip(0..) {
+                let SpanRow { stream, mut span } = request(hop.service, 10 * number + 5, hop.has_failed);
+                span.trace_id = (u128::from(number + 1) << 8 | trace).to_be_bytes();
+                span.span_id = [depth + 1; 8];
+                span.parent_span_id = [depth; 8];
+                span.name = hop.name.into();
+                span.kind = hop.kind;
+                span.end_time_unix_nano = span.start_time_unix_nano + hop.duration_ms * 1_000_000;
+                rows.push(SpanRow { stream, span });
+            }
+        }
+    }
+    Rows::Traces(rows)
+}
+
+async fn cause(rows: &Rows, parameters: &str) -> String {
+    let clues: Clues =
+        get(std::slice::from_ref(rows), &format!("/api/v1/clues?service=shop&{parameters}")).await;
+    clues.cause.unwrap_or_default()
+}
+
+#[tokio::test]
+async fn cause_is_only_what_reaches_the_service() {
+    let order =
+        |is_bad: bool, number: u64| Hop::new("shop", "order", 50).failing(is_bad && number.is_multiple_of(2));
+    let unrelated_faults: [fn(bool) -> Vec<Hop>; 3] = [
+        // An operation of a dependency that only another service calls.
+        |is_bad| {
+            vec![
+                Hop::new("office", "refunds", 50).failing(is_bad),
+                Hop::new("pay", "refund", 9).failing(is_bad),
+            ]
+        },
+        // A failure that the service tolerates.
+        |is_bad| vec![Hop::new("shop", "browse", 50), Hop::new("ads", "suggest", 9).failing(is_bad)],
+        // A consumer for which it does not wait.
+        |is_bad| {
+            let mail = Hop { kind: 5, ..Hop::new("mail", "send", if is_bad { 9000 } else { 20 }) };
+            vec![Hop::new("shop", "publish", 50), mail]
+        },
+    ];
+    for (index, unrelated) in unrelated_faults.into_iter().enumerate() {
+        let rows = system(|is_bad, number| {
+            vec![vec![order(is_bad, number), Hop::new("pay", "charge", 9)], unrelated(is_bad)]
+        });
+        for parameters in ["", "symptom=errors"] {
+            assert_eq!(
+                cause(&rows, parameters).await,
+                "shop: 30 failed spans of order instead of 0",
+                "{index}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn cause_explains_the_symptom_and_the_operation() {
+    let rows = system(|is_bad, number| {
+        let charge_ms = if is_bad && number.is_multiple_of(5) { 2000 } else { 20 };
+        vec![
+            vec![Hop::new("shop", "order", charge_ms + 1), Hop::new("pay", "charge", charge_ms)],
+            vec![Hop::new("shop", "coupon", 5).failing(is_bad)],
+            vec![Hop::new("shop", "report", 700)],
+        ]
+    });
+    for (parameters, expected) in [
+        ("symptom=errors", "shop: 60 failed spans of coupon instead of 0"),
+        ("symptom=latency", "pay: the self time of charge is "),
+        ("operation=order", "pay: the self time of charge is "),
+        (
+            "symptom=latency&operation=report",
+            "shop: nothing is slower than usual; a request of report took 700 ms",
+        ),
+    ] {
+        let cause = cause(&rows, parameters).await;
+        assert!(cause.starts_with(expected), "{parameters}: {cause}");
+    }
+}
+
+#[tokio::test]
+async fn log_clue_is_a_new_error_and_never_the_usual_noise() {
+    let log = |age_seconds: u64, body: &str| {
+        let time_unix_nano = (T0 - age_seconds) * SECOND;
+        let record =
+            LogRecord { time_unix_nano, severity_number: 17, body: body.into(), ..LogRecord::default() };
+        LogRow { stream: stream("shop"), request: RequestId(1), ordinal: age_seconds as u32, record }
+    };
+    let spans = system(|is_bad, _| vec![vec![Hop::new("shop", "order", 50).failing(is_bad)]]);
+    let noise = Rows::Logs((1..4500).step_by(4).map(|age| log(age, "deprecated flag")).collect());
+    let news = Rows::Logs((10..600).step_by(20).map(|age| log(age, "password rejected")).collect());
+    let rows = [spans, noise, news];
+    for (rows, expected) in [(&rows[..], Some("password rejected")), (&rows[..2], None)] {
+        let clues: Clues = get(rows, "/api/v1/clues?service=shop&symptom=errors").await;
+        assert_eq!(clues.log.map(|log| log.line).as_deref(), expected);
     }
 }

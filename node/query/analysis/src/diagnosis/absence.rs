@@ -28,6 +28,8 @@ const SILENCE_NANOS_MIN: u64 = 5 * MINUTE_NANOS;
 const ACTIVE_NANOS_MIN: u64 = 10 * MINUTE_NANOS;
 /// A silence must be significant even if the traffic has fallen to this share, as it does every evening.
 const TRAFFIC_SHARE_MIN: f64 = 0.5;
+/// The number of steps before a drop in traffic that show whether the traffic had already faded.
+const LEAD_IN_STEPS: usize = 5;
 /// An operation counts as renamed if new ones have this share of its expected spans.
 const REPLACED_SHARE_MIN: f64 = 0.5;
 /// The score of the service at which traffic ends. It is low, because failures elsewhere also end traffic.
@@ -227,11 +229,17 @@ impl<'a> SilenceTest<'a, '_> {
         }
         let mut usual = rates(baseline);
         usual.retain(|point| point.start_unix_nano >= self.first_activity);
-        let total = sum(&usual);
+        let total = Count::sum(&usual);
+        let rate = self.traffic * total.rate();
+        let series = self.comparison.series(&rates);
+        let onset = self.comparison.find_onset(Level::Below(rate / 4.0), &series)?;
 
-        // A batch job or a burst leaves a quarter of the baseline empty.
-        let quarter = |index: usize| sum(&usual[index * usual.len() / 4..(index + 1) * usual.len() / 4]);
-        let lowest_rate = (0..4).map(quarter).map(|of| of.events / of.exposure).fold(f64::INFINITY, f64::min);
+        // A batch job or a burst leaves a quarter of the baseline empty, and nightly traffic fades before it pauses.
+        let quarter = |index: usize| &usual[index * usual.len() / 4..(index + 1) * usual.len() / 4];
+        let silence_start = series.iter().rposition(|point| point.value > 0.0).map_or(0, |last| last + 1);
+        let lead_in = &series[onset.min(silence_start).saturating_sub(LEAD_IN_STEPS)..silence_start];
+        let parts = (0..4).map(quarter).chain([lead_in]);
+        let lowest_rate = parts.map(|part| Count::sum(part).rate()).fold(f64::INFINITY, f64::min);
         let continuous = Count { events: lowest_rate * total.exposure, ..total };
         let silent = Count { events: 0.0, exposure: overdue_nanos * self.traffic * TRAFFIC_SHARE_MIN };
         let comparisons = baseline.profile.requests.len();
@@ -240,17 +248,8 @@ impl<'a> SilenceTest<'a, '_> {
         {
             return None;
         }
-        let rate = self.traffic * total.events / total.exposure;
         let expected = rate * silent_nanos;
-        let start_unix_nano = self.comparison.find_start(Level::Below(rate / 4.0), rates);
         let change = Evidence::new(kind, subject.to_owned(), expected, 0.0, growth(expected, 0.0, 1.0));
-        Some(Evidence { is_anomaly: true, start_unix_nano, ..change })
-    }
-}
-
-fn sum(points: &[Point]) -> Count {
-    Count {
-        events: points.iter().map(|point| point.value).sum(),
-        exposure: points.iter().map(|point| point.exposure).sum(),
+        Some(Evidence { is_anomaly: true, start_unix_nano: Some(series[onset].start_unix_nano), ..change })
     }
 }

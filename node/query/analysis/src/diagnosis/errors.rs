@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::observation::Period;
 use super::significance::{
-    Count, Level, Point, dispersion, surprise_min, surprise_of_rates, surprise_of_shares,
+    Count, Level, Point, dispersion, greatest_run, surprise_min, surprise_of_rates, surprise_of_shares,
 };
 use super::{
-    ANOMALY_SCORE_MIN, BURST_TRACES_MIN, Comparison, EVIDENCE_SCORE_MIN, Evidence, EvidenceKind,
-    MINUTE_NANOS, Name, Services, growth,
+    ANOMALY_SCORE_MIN, BURST_TRACES_MIN, Comparison, Evidence, EvidenceKind, LASTING_NANOS_MIN,
+    LASTING_STEPS_MIN, Name, Services, growth,
 };
 use crate::errors::ErrorGroup;
 use crate::operations::{Callee, SpanStatistics};
@@ -18,58 +18,96 @@ use crate::trace::Operation;
 /// A count is shown as evidence at this many standard deviations of a Poisson distribution, and at this surprise.
 const EVIDENCE_DEVIATIONS_MIN: f64 = 3.0;
 const EVIDENCE_SURPRISE_MIN: f64 = 2.0;
-/// Errors in fewer steps or a shorter time than this are a burst, which must affect this share of the window's spans. A
-/// restart fails the requests of a few seconds.
-const LASTING_STEPS_MIN: usize = 5;
-const LASTING_NANOS_MIN: u64 = 3 * MINUTE_NANOS;
-const BURST_SHARE_MIN: f64 = 0.01;
+/// Errors that do not last are a burst, which must affect this share of the window's spans.
+const BURST_SHARE_MIN: f64 = 0.1;
 /// Callers often log the failures of the services that they call, so error logs count less than failed spans.
 const LOG_WEIGHT: f64 = 0.25;
 /// A failed call to a peer counts less for its caller than for the peer.
 const CALLER_WEIGHT: f64 = 0.5;
 
-/// The errors of one kind in the window, and how they compare with the baseline.
+/// What the exposure of a number of errors is.
+#[derive(Clone, Copy)]
+enum Exposure {
+    /// The spans, of which each can fail once.
+    Spans,
+    /// The amount of activity, which does not limit the errors.
+    Activity,
+}
+
+/// The errors of one kind in the window and in the baseline.
 struct Increase {
-    observed: f64,
-    expected: f64,
+    exposure: Exposure,
+    now: Count,
+    usual: Count,
+    /// The steps of `now`. Nodes of version 0.1.0 send none.
+    points: Vec<Point>,
     /// The number of errors that tend to occur together, in one trace or in one burst.
     cluster_size: f64,
-    /// The surprise if all errors were independent.
-    surprise: f64,
     /// The number of traces that have the errors, and of the spans that could have had them.
     traces: f64,
     spans: f64,
-    points: Vec<Point>,
 }
 
 impl Increase {
     /// Returns the level of the errors, if they are an anomaly among so many comparisons.
-    fn anomalous_level(&self, comparisons: usize) -> Option<Level> {
-        let Increase { observed, expected, .. } = *self;
-        if growth(observed, expected, 1.0) < ANOMALY_SCORE_MIN
-            || self.surprise / self.cluster_size < surprise_min(comparisons)
-        {
+    fn anomalous_level(&self, window_nanos: u64, comparisons: usize) -> Option<Level> {
+        let observed = self.now.events;
+        let expected = self.usual.rate() * self.now.exposure + 1.0;
+        if observed <= expected {
             return None;
         }
         // Above the logarithmic mean of two Poisson rates, the higher one is more likely.
-        let usual = expected + 1.0;
-        let exposure: f64 = self.points.iter().map(|point| point.exposure).sum();
-        let level = (observed - usual) / (observed / usual).ln() / exposure;
-        let raised = Vec::from_iter(self.points.iter().filter(|point| point.value > level * point.exposure));
-        let is_lasting = raised.len() >= LASTING_STEPS_MIN
-            && raised[raised.len() - 1].start_unix_nano - raised[0].start_unix_nano >= LASTING_NANOS_MIN;
-        let is_large = self.traces >= BURST_TRACES_MIN as f64 && observed >= BURST_SHARE_MIN * self.spans;
-        (is_lasting || is_large).then_some(Level::Above(level))
+        let level = (observed - expected) / (observed / expected).ln() / self.now.exposure;
+        let is_burst = self.traces >= BURST_TRACES_MIN as f64
+            && observed >= BURST_SHARE_MIN * self.spans
+            && self.is_anomalous(self.now, self.cluster_size, comparisons);
+
+        // Separate bursts form a run too. Its dispersion makes each of them count once.
+        let is_lasting = self.lasting_run(level, window_nanos).is_some_and(|run| {
+            let cluster_size = self.cluster_size.max(dispersion(run));
+            self.is_anomalous(Count::sum(run), cluster_size, comparisons * self.points.len())
+        });
+        (is_burst || is_lasting).then_some(Level::Above(level))
+    }
+
+    /// Returns the steps in which the errors were above `level`, unless they are too few.
+    fn lasting_run(&self, level: f64, window_nanos: u64) -> Option<&[Point]> {
+        let run = &self.points[greatest_run(&self.points, Level::Above(level), 0)?];
+        let raised = run.iter().filter(|point| point.value > level * point.exposure).count();
+        let nanos = run[run.len() - 1].start_unix_nano - run[0].start_unix_nano;
+        (raised >= LASTING_STEPS_MIN && nanos >= LASTING_NANOS_MIN.min(window_nanos / 2)).then_some(run)
+    }
+
+    fn is_anomalous(&self, errors: Count, cluster_size: f64, comparisons: usize) -> bool {
+        self.score(errors) >= ANOMALY_SCORE_MIN
+            && self.surprise(errors) / cluster_size >= surprise_min(comparisons)
+    }
+
+    /// Returns the size of the change. For spans it is that of their odds, because 30 % of them cannot quadruple.
+    fn score(&self, errors: Count) -> f64 {
+        let expected = self.usual.rate() * errors.exposure;
+        let loss_of_successes = match self.exposure {
+            Exposure::Spans => growth(errors.exposure - expected, errors.others().events, 1.0),
+            Exposure::Activity => 0.0,
+        };
+        growth(errors.events, expected, 1.0) + loss_of_successes
+    }
+
+    /// Returns the surprise if all errors were independent.
+    fn surprise(&self, errors: Count) -> f64 {
+        match self.exposure {
+            Exposure::Spans => surprise_of_shares(errors, self.usual),
+            Exposure::Activity => surprise_of_rates(errors, self.usual),
+        }
     }
 }
 
-/// Returns evidence if a count is clearly above `expected`.
+/// Returns a change if a count is above `expected` by more than chance usually explains.
 fn count_change(kind: EvidenceKind, subject: &str, observed: u64, expected: f64) -> Option<Evidence> {
     let observed = observed as f64;
     let deviations = (observed - expected) / (expected + 1.0).sqrt();
-    let score = growth(observed, expected, 1.0);
-    (deviations >= EVIDENCE_DEVIATIONS_MIN && score >= EVIDENCE_SCORE_MIN)
-        .then(|| Evidence::new(kind, subject.to_owned(), expected, observed, score))
+    (deviations >= EVIDENCE_DEVIATIONS_MIN)
+        .then(|| Evidence::new(kind, subject.to_owned(), expected, observed, growth(observed, expected, 1.0)))
 }
 
 /// Returns the mean number of events in the traces that have any.
@@ -108,7 +146,7 @@ pub(super) fn compare_failures<'a>(comparison: &Comparison<'a>, services: &mut S
         *at_peers.entry(operation).or_default() += calls.failures;
     }
     let mut add = |service: Name<'a>, evidence: Option<Evidence>, weight: f64| {
-        if let Some(evidence) = evidence {
+        if let Some(evidence) = evidence.filter(Evidence::is_notable) {
             let scores = services.entry(service).or_default();
             scores.errors = scores.errors.max(weight * evidence.score);
             scores.evidence.push(evidence);
@@ -161,25 +199,24 @@ fn assess_failures<'a>(
         return Some(evidence);
     }
     let increase = failure_increase(&totals(window), &totals(baseline));
-    let level =
-        increase.anomalous_level(window.operations.len()).filter(|_| evidence.score >= ANOMALY_SCORE_MIN);
+    let level = increase.anomalous_level(window.observation.duration_nanos(), window.operations.len());
     evidence.is_anomaly = level.is_some();
     evidence.start_unix_nano =
         level.and_then(|level| comparison.find_start(level, |period| failure_points(&totals(period))));
-    (increase.surprise >= EVIDENCE_SURPRISE_MIN).then_some(evidence)
+    (evidence.is_anomaly || increase.surprise(increase.now) >= EVIDENCE_SURPRISE_MIN).then_some(evidence)
 }
 
 fn failure_increase(now: &SpanStatistics, before: &SpanStatistics) -> Increase {
     let count = |of: &SpanStatistics| Count { events: of.failures as f64, exposure: of.count as f64 };
     let per_trace = events_per_trace(&now.failed);
     Increase {
-        observed: now.failures as f64,
-        expected: before.failures as f64 / before.count as f64 * now.count as f64,
+        exposure: Exposure::Spans,
+        now: count(now),
+        usual: count(before),
+        points: failure_points(now),
         cluster_size: per_trace.max(dispersion(&failure_points(before))),
-        surprise: surprise_of_shares(count(now), count(before)),
         traces: now.failures as f64 / per_trace,
         spans: now.count as f64,
-        points: failure_points(now),
     }
 }
 
@@ -197,9 +234,15 @@ pub(super) fn compare_logs<'a>(comparison: &Comparison<'a>, services: &mut Servi
     let groups = &window.observation.error_logs.groups;
     for (id, group) in groups {
         let before = baseline.observation.error_logs.groups.get(id);
-        let traffic = traffic_ratio(comparison, &group.service, before);
-        let usual = Count { events: before.map_or(0.0, |before| before.count as f64), exposure: 1.0 };
-        let expected = usual.events * traffic;
+
+        // The exposure of the baseline is the time that it would take at the window's traffic.
+        let window_nanos = window.observation.duration_nanos();
+        let now = Count { events: group.count as f64, exposure: window_nanos as f64 };
+        let usual = Count {
+            events: before.map_or(0.0, |before| before.count as f64),
+            exposure: now.exposure / traffic_ratio(comparison, &group.service, before),
+        };
+        let expected = usual.rate() * now.exposure;
         let Some(mut evidence) =
             count_change(EvidenceKind::ErrorLogs, &group.signature, group.count, expected)
         else {
@@ -215,21 +258,23 @@ pub(super) fn compare_logs<'a>(comparison: &Comparison<'a>, services: &mut Servi
             };
             let traces = group.independent_errors() as f64;
             let increase = Increase {
-                observed: evidence.observed,
-                expected,
-                cluster_size: (evidence.observed / traces).max(dispersion(&points(baseline))),
-                surprise: surprise_of_rates(Count { events: evidence.observed, exposure: traffic }, usual),
-                traces,
-                spans: window.observation.requests(&group.service) as f64,
+                exposure: Exposure::Activity,
+                now,
+                usual,
                 points: points(window),
+                cluster_size: (now.events / traces).max(dispersion(&points(baseline))),
+                traces,
+                spans: window.observation.requests(&group.service),
             };
-            let level = increase.anomalous_level(groups.len());
+            let level = increase.anomalous_level(window_nanos, groups.len());
             evidence.is_anomaly = level.is_some();
             evidence.start_unix_nano = level.and_then(|level| comparison.find_start(level, points));
         }
-        let scores = services.entry(Name::service(&group.service)).or_default();
-        scores.errors = scores.errors.max(LOG_WEIGHT * evidence.score);
-        scores.evidence.push(evidence);
+        if evidence.is_notable() {
+            let scores = services.entry(Name::service(&group.service)).or_default();
+            scores.errors = scores.errors.max(LOG_WEIGHT * evidence.score);
+            scores.evidence.push(evidence);
+        }
     }
 }
 

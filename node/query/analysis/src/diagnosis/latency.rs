@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::observation::Period;
-use super::significance::{Level, Point, surprise_min, surprise_of_durations};
+use super::significance::{Count, Level, Point, surprise_min, surprise_of_durations, surprise_of_shares};
 use super::{
-    ANOMALY_SCORE_MIN, BURST_TRACES_MIN, Comparison, EVIDENCE_SCORE_MIN, Evidence, EvidenceKind,
-    MINUTE_NANOS, Name, Services, growth,
+    BURST_TRACES_MIN, Comparison, Evidence, EvidenceKind, LASTING_NANOS_MIN, LASTING_STEPS_MIN, Name,
+    Services, growth,
 };
 use crate::operations::{Callee, OperationProfile, SpanStatistics};
 use crate::timeline::{Sample, Timeline, total};
@@ -17,10 +17,9 @@ const LATENCY_FLOOR_MS: f64 = 5.0;
 /// An operation needs this many spans in both periods to be ranked, and this many traces to be an anomaly.
 const RANKED_SPANS_MIN: u64 = 2;
 const ANOMALOUS_TRACES_MIN: u64 = 3;
-/// A slowdown of only the end of the window must last this long, and have this many slow steps. The cold caches after a
-/// restart cause shorter ones.
-const RECENT_NANOS_MIN: u64 = 3 * MINUTE_NANOS;
-const RECENT_STEPS_MIN: usize = 4;
+/// The factor by which an anomaly is slower if it lasts, and if it need not last.
+const LASTING_SLOWDOWN_MIN: f64 = 3.0;
+const SLOWDOWN_MIN: f64 = 4.0;
 
 /// The durations of one operation in one period.
 #[derive(Clone, Copy)]
@@ -91,7 +90,7 @@ fn compare_self_times<'a>(
                 None => &mut scores.local,
             };
             *greatest = greatest.max(evidence.score);
-            if evidence.is_anomaly || evidence.score >= EVIDENCE_SCORE_MIN {
+            if evidence.is_notable() {
                 scores.evidence.push(evidence.clone());
             }
         }
@@ -147,29 +146,63 @@ fn find_slowdown(
     if usual.total.traces < ANOMALOUS_TRACES_MIN || !comparison.baseline.is_baseline_of(&operation.service) {
         return None;
     }
-    let usual_ms = usual.total.geometric_mean_ms();
-    let is_slow =
-        |of: &Sample| growth(of.geometric_mean_ms(), usual_ms, LATENCY_FLOOR_MS) >= ANOMALY_SCORE_MIN;
-    let slow_steps = Vec::from_iter((0..now.steps.len()).filter(|index| is_slow(&now.steps[*index].1)));
+    let typical = Slowness { mean_ms: Sample::geometric_mean_ms, usual };
+    let tail = Slowness { mean_ms: Sample::mean_ms, usual };
+    let window_end = comparison.window.observation.time().end;
 
-    // Each candidate is paired with the surprise that it needs. Trying every end of the window adds comparisons.
+    // Each candidate is paired with its surprise beyond the needed one. Trying every end of the window adds comparisons.
     let mut candidates = Vec::new();
-    if slow_steps.len() > 1 || now.total.traces >= BURST_TRACES_MIN {
-        candidates.push((now.total, surprise_min(comparisons)));
+    let needed_by_end = surprise_min(comparisons * now.steps.len());
+    let t_test = |sample: Sample| surprise_of_durations(sample, usual.total, usual.steps);
+    let is_repeated = typical.slow_steps(now.steps).events > 1.0 || now.total.traces >= BURST_TRACES_MIN;
+    if is_repeated && typical.slowdown(&now.total) >= SLOWDOWN_MIN {
+        candidates.push((now.total, t_test(now.total) - surprise_min(comparisons)));
     }
-    let end = comparison.window.observation.time().end;
-    for steps in slow_steps.windows(RECENT_STEPS_MIN).map(|indices| &now.steps[indices[0]..]) {
-        if end.saturating_sub(steps[0].0) >= RECENT_NANOS_MIN {
-            candidates.push((total(steps), surprise_min(comparisons * now.steps.len())));
-        }
+    for steps in typical.slow_ends(now.steps, window_end) {
+        candidates.push((total(steps), t_test(total(steps)) - needed_by_end));
+    }
+
+    // A minority of very slow spans shows only in the arithmetic mean. So does one outlier, but not in step after step.
+    for steps in tail.slow_ends(now.steps, window_end) {
+        let surprise = surprise_of_shares(tail.slow_steps(steps), tail.slow_steps(usual.steps));
+        candidates.push((total(steps), surprise - needed_by_end));
     }
     candidates
         .into_iter()
-        .filter(|(sample, _)| sample.traces >= ANOMALOUS_TRACES_MIN && is_slow(sample))
-        .map(|(sample, needed)| (sample, surprise_of_durations(sample, usual.total, usual.steps) - needed))
-        .filter(|(_, margin)| *margin >= 0.0)
+        .filter(|(sample, margin)| sample.traces >= ANOMALOUS_TRACES_MIN && *margin >= 0.0)
         .max_by(|(_, a), (_, b)| a.total_cmp(b))
         .map(|(sample, _)| sample)
+}
+
+/// Compares durations with the usual ones by one kind of mean.
+struct Slowness<'a> {
+    mean_ms: fn(&Sample) -> f64,
+    usual: Durations<'a>,
+}
+
+impl Slowness<'_> {
+    fn slowdown(&self, sample: &Sample) -> f64 {
+        let [now_ms, usual_ms] = [sample, &self.usual.total].map(self.mean_ms);
+        (now_ms + LATENCY_FLOOR_MS) / (usual_ms + LATENCY_FLOOR_MS)
+    }
+
+    fn is_slow(&self, sample: &Sample) -> bool {
+        self.slowdown(sample) >= LASTING_SLOWDOWN_MIN
+    }
+
+    fn slow_steps(&self, steps: &[(u64, Sample)]) -> Count {
+        let slow = steps.iter().filter(|(_, step)| self.is_slow(step));
+        Count { events: slow.count() as f64, exposure: steps.len() as f64 }
+    }
+
+    /// Returns the ends of a window's `steps` that begin with a slow step, last long enough, and are slow as a whole.
+    fn slow_ends<'s>(&self, steps: &'s [(u64, Sample)], end_unix_nano: u64) -> Vec<&'s [(u64, Sample)]> {
+        let slow = Vec::from_iter((0..steps.len()).filter(|index| self.is_slow(&steps[*index].1)));
+        let ends = slow.windows(LASTING_STEPS_MIN).map(|indices| &steps[indices[0]..]);
+        ends.filter(|end| end_unix_nano.saturating_sub(end[0].0) >= LASTING_NANOS_MIN)
+            .filter(|end| self.is_slow(&total(end)))
+            .collect()
+    }
 }
 
 fn describe(
@@ -198,7 +231,7 @@ fn points(durations: Option<&Timeline>) -> Vec<Point> {
     durations.into_iter().flat_map(Timeline::steps).map(point).collect()
 }
 
-/// The operations whose slowness is already explained: those with an anomaly, and their ancestors.
+/// The operations whose slowness is already explained: those with an anomaly, and those that wait for them.
 struct SlowOperations<'a> {
     parents: BTreeMap<&'a Operation, Vec<&'a Operation>>,
     explained: BTreeSet<&'a Operation>,
@@ -207,7 +240,7 @@ struct SlowOperations<'a> {
 impl<'a> SlowOperations<'a> {
     fn new(profile: &'a OperationProfile) -> Self {
         let mut parents = BTreeMap::<_, Vec<_>>::new();
-        for (parent, child) in profile.children.keys() {
+        for ((parent, child), _) in profile.children.iter().filter(|(_, calls)| calls.is_awaited()) {
             parents.entry(child).or_default().push(parent);
         }
         SlowOperations { parents, explained: BTreeSet::new() }

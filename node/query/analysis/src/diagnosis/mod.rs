@@ -8,14 +8,16 @@ mod observation;
 mod latency;
 mod errors;
 mod absence;
+mod cause;
 #[cfg(test)]
 mod traffic_tests;
 
 use std::collections::BTreeMap;
 
+pub use self::cause::{Cause, SlowestRequest, Subject, Symptom, likely_cause, slowest_request};
+pub use self::observation::Observation;
 use self::observation::Period;
-pub use self::observation::{Observation, dependencies};
-use self::significance::{Level, Point, find_start};
+use self::significance::{Level, Point, greatest_run};
 use super::operations::{Callee, OperationProfile};
 use super::trace::Operation;
 
@@ -23,11 +25,16 @@ const MINUTE_NANOS: u64 = 60_000_000_000;
 /// A change by this binary logarithm is shown as evidence, and can be an anomaly.
 const EVIDENCE_SCORE_MIN: f64 = 0.5;
 const ANOMALY_SCORE_MIN: f64 = 2.0;
+/// A daily change becomes an anomaly if it is twice as large as on the previous day.
+const DAILY_SCORE_TOLERANCE: f64 = 1.0;
 /// A change that is confined to a few steps needs this many traces, because one pause affects all concurrent requests.
 const BURST_TRACES_MIN: u64 = 10;
 /// Added to the number of edges in their mean, so that several slow edges outweigh a single one.
 const EDGE_SMOOTHING: f64 = 0.25;
-const EVIDENCE_MAX: usize = 5;
+/// A change of only a part of the window must last this long, and affect this many steps. A restart causes shorter ones: it
+/// fails some requests, and leaves the caches cold.
+const LASTING_NANOS_MIN: u64 = 3 * MINUTE_NANOS;
+const LASTING_STEPS_MIN: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EvidenceKind {
@@ -54,6 +61,11 @@ impl EvidenceKind {
     pub(crate) fn is_latency(self) -> bool {
         matches!(self, Self::LocalLatency | Self::CallLatency | Self::RequestLatency)
     }
+
+    /// Returns whether its values are numbers of spans, of which a sample has only a share.
+    pub fn counts_spans(self) -> bool {
+        !self.is_latency() && self != Self::ErrorLogs
+    }
 }
 
 /// A value that differs from the baseline.
@@ -70,6 +82,8 @@ pub struct Evidence {
     /// The size of the change, as the binary logarithm of a smoothed ratio.
     pub score: f64,
     pub is_anomaly: bool,
+    /// Whether it would be an anomaly if the previous day had not had the same change.
+    pub is_daily: bool,
     /// The start of the step in which an anomaly began.
     pub start_unix_nano: Option<u64>,
     pub example_trace_id: Option<[u8; 16]>,
@@ -86,9 +100,14 @@ impl Evidence {
             observed,
             score,
             is_anomaly: false,
+            is_daily: false,
             start_unix_nano: None,
             example_trace_id: None,
         }
+    }
+
+    fn is_notable(&self) -> bool {
+        self.is_anomaly || self.score >= EVIDENCE_SCORE_MIN
     }
 }
 
@@ -164,12 +183,25 @@ struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
+    /// Returns the time series that `points` reads from a period, for the window and the observed time before it.
+    fn series(&self, points: impl Fn(&Period<'a>) -> Vec<Point>) -> Vec<Point> {
+        let mut series = points(self.history.as_ref().unwrap_or(&self.baseline));
+        series.retain(|point| point.start_unix_nano < self.window.observation.time().start);
+        series.extend(points(&self.window));
+        series
+    }
+
+    /// Returns the position at which a [series](Self::series) passed `level`, in a change that reaches the window.
+    fn find_onset(&self, level: Level, series: &[Point]) -> Option<usize> {
+        let window_start = self.window.observation.time().start;
+        let earlier = series.partition_point(|point| point.start_unix_nano < window_start);
+        greatest_run(series, level, earlier).map(|run| run.start)
+    }
+
     /// Returns when the time series that `points` reads from a period passed `level`.
     fn find_start(&self, level: Level, points: impl Fn(&Period<'a>) -> Vec<Point>) -> Option<u64> {
-        let mut earlier = points(self.history.as_ref().unwrap_or(&self.baseline));
-        let window_start = self.window.observation.time().start;
-        earlier.retain(|point| point.start_unix_nano < window_start);
-        find_start(&earlier, &points(&self.window), level)
+        let series = self.series(points);
+        self.find_onset(level, &series).map(|onset| series[onset].start_unix_nano)
     }
 }
 
@@ -200,34 +232,60 @@ pub fn rank_services(
         [&comparison.window, &comparison.baseline].iter().any(|of| of.services.contains_key(service))
     };
     let suspect = |(name, Scores { local, edges, errors, is_host, mut evidence }): (Name<'_>, Scores<'_>)| {
-        evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
-        evidence.truncate(EVIDENCE_MAX);
+        for of_spans in evidence.iter_mut().filter(|evidence| evidence.kind.counts_spans()) {
+            of_spans.expected = window.extrapolate(of_spans.expected);
+            of_spans.observed = window.extrapolate(of_spans.observed).round();
+        }
         let calls = edges.values().sum::<f64>() / (edges.len() as f64 + EDGE_SMOOTHING);
         let is_peer = name.is_backend || (is_host && !has_spans(name.text));
         Suspect { service: name.text.to_owned(), is_peer, score: local + calls + errors, evidence }
     };
     let mut suspects: Vec<_> =
         services.into_iter().map(suspect).filter(|of| !of.evidence.is_empty()).collect();
+    sort(&mut suspects);
+    suspects
+}
+
+/// Clears the anomalies that belong to a daily schedule, such as the end of a nightly job. `previous` are the suspects of
+/// the same window and baseline a day earlier.
+pub fn excuse_daily_changes(suspects: &mut [Suspect], previous: &[Suspect]) {
+    for Suspect { service, evidence, .. } in suspects.iter_mut() {
+        let of_service = previous.iter().filter(|other| other.service == *service);
+        let earlier = Vec::from_iter(of_service.flat_map(|other| &other.evidence));
+        for change in evidence.iter_mut().filter(|change| change.is_anomaly) {
+            change.is_daily = earlier.iter().any(|other| {
+                (other.kind, &other.subject) == (change.kind, &change.subject)
+                    && other.score >= change.score - DAILY_SCORE_TOLERANCE
+            });
+            change.is_anomaly = !change.is_daily;
+        }
+    }
+    sort(suspects);
+}
+
+fn sort(suspects: &mut [Suspect]) {
+    for Suspect { evidence, .. } in suspects.iter_mut() {
+        evidence.sort_by(|a, b| b.is_anomaly.cmp(&a.is_anomaly).then(b.score.total_cmp(&a.score)));
+    }
     suspects.sort_by(|a, b| {
         b.is_anomalous()
             .cmp(&a.is_anomalous())
             .then(b.score.total_cmp(&a.score))
             .then(b.is_peer.cmp(&a.is_peer))
     });
-    suspects
 }
 
 /// Returns the repeated calls of a window, by descending total duration.
-pub fn repeated_calls(window: &OperationProfile, baseline: &OperationProfile) -> Vec<RepeatedCalls> {
-    let repeated = window.children.iter().filter(|(_, calls)| calls.repeating_parents > 0);
+pub fn repeated_calls(window: &Observation, baseline: &OperationProfile) -> Vec<RepeatedCalls> {
+    let repeated = window.profile.children.iter().filter(|(_, calls)| calls.repeating_parents > 0);
     let mut all: Vec<_> = repeated
         .map(|(key, calls)| RepeatedCalls {
             parent: key.0.clone(),
             child: key.1.clone(),
-            parents: calls.repeating_parents,
-            calls: calls.repeated_calls,
+            parents: window.extrapolate(calls.repeating_parents as f64) as u64,
+            calls: window.extrapolate(calls.repeated_calls as f64) as u64,
             calls_max: calls.most_calls.0,
-            total_ms: calls.repeated_ms,
+            total_ms: window.extrapolate(calls.repeated_ms),
             is_new: baseline.traces > 0
                 && baseline.children.get(key).is_none_or(|before| before.repeating_parents == 0),
             example_trace_id: calls.most_calls.1,

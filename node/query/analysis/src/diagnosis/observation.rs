@@ -1,6 +1,6 @@
 //! The telemetry of a time range, and the totals and time series that the comparisons read from it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use oteld_query_foundation::leaf::Merge;
@@ -21,6 +21,8 @@ pub struct Observation {
     /// The [steps](crate::timeline::steps) of its time range, in order.
     pub steps: Vec<Range<u64>>,
     pub profile: OperationProfile,
+    /// The share of the traces that `profile` has, unless it has all. Observations that are compared have the same share.
+    pub sampled_share: Option<f64>,
     pub error_logs: ErrorGroups,
     /// Whether there are no logs at all, in which case the absence of errors means nothing.
     pub lacks_logs: bool,
@@ -37,8 +39,14 @@ impl Observation {
         self.steps.extend(other.steps);
         self.steps.sort_by_key(|step| step.start);
         self.profile.merge(other.profile);
+        self.sampled_share = other.sampled_share;
         self.error_logs.merge(other.error_logs);
         self.lacks_logs &= other.lacks_logs;
+    }
+
+    /// Estimates a total of all traces from that of the profile.
+    pub fn extrapolate(&self, total: f64) -> f64 {
+        total / self.sampled_share.unwrap_or(1.0)
     }
 
     pub(super) fn time(&self) -> Range<u64> {
@@ -50,9 +58,9 @@ impl Observation {
     }
 
     /// Returns the number of requests that a service handled.
-    pub(super) fn requests(&self, service: &str) -> u64 {
+    pub(super) fn requests(&self, service: &str) -> f64 {
         let of_service = self.profile.requests.iter().filter(|(operation, _)| operation.service == service);
-        of_service.map(|(_, requests)| requests.durations.total().count).sum()
+        self.extrapolate(of_service.map(|(_, requests)| requests.durations.total().count as f64).sum())
     }
 
     /// Returns the events of each step, with its duration as the exposure.
@@ -64,25 +72,6 @@ impl Observation {
         };
         self.steps.iter().map(point).collect()
     }
-}
-
-/// Returns `service`, and the services and peers that it calls directly or indirectly in any of the `observations`.
-pub fn dependencies<'a>(service: &'a str, observations: &[&'a Observation]) -> BTreeSet<&'a str> {
-    let mut callees = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for Observation { profile, .. } in observations {
-        for (parent, child) in profile.children.keys() {
-            callees.entry(&parent.service).or_default().insert(&child.service);
-        }
-        for (caller, callee) in profile.spans.keys() {
-            callees.entry(&caller.service).or_default().extend(callee.as_ref().map(|callee| callee.name()));
-        }
-    }
-    let mut found = BTreeSet::from([service]);
-    let mut pending = vec![service];
-    while let Some(caller) = pending.pop() {
-        pending.extend(callees.remove(caller).into_iter().flatten().filter(|callee| found.insert(*callee)));
-    }
-    found
 }
 
 /// An observation with its totals by operation and by service.

@@ -3,6 +3,8 @@
 //! Each test returns a *surprise*: the logarithm of its likelihood ratio. Chance alone reaches a surprise `s` with a
 //! probability of at most about `exp(-s)` (the Chernoff bound), so no distribution tables are needed.
 
+use std::ops::Range;
+
 use crate::timeline::Sample;
 
 /// The bound on the probability that any of the comparisons of one kind is significant by chance.
@@ -33,6 +35,25 @@ pub(super) struct Count {
     pub exposure: f64,
 }
 
+impl Count {
+    pub(super) fn sum(points: &[Point]) -> Self {
+        Count {
+            events: points.iter().map(|point| point.value).sum(),
+            exposure: points.iter().map(|point| point.exposure).sum(),
+        }
+    }
+
+    /// Returns the events per exposure.
+    pub(super) fn rate(self) -> f64 {
+        self.events / self.exposure
+    }
+
+    /// Returns the rest of the exposure, such as the spans that did not fail.
+    pub(super) fn others(self) -> Self {
+        Count { events: self.exposure - self.events, ..self }
+    }
+}
+
 /// Compares the rates of two Poisson counts. Without exposure in either, nothing is surprising.
 pub(super) fn surprise_of_rates(a: Count, b: Count) -> f64 {
     if a.exposure == 0.0 || b.exposure == 0.0 {
@@ -45,8 +66,7 @@ pub(super) fn surprise_of_rates(a: Count, b: Count) -> f64 {
 
 /// Compares the shares of the events among their exposures (the G-test).
 pub(super) fn surprise_of_shares(a: Count, b: Count) -> f64 {
-    let others = |of: Count| Count { events: of.exposure - of.events, ..of };
-    surprise_of_rates(a, b) + surprise_of_rates(others(a), others(b))
+    surprise_of_rates(a, b) + surprise_of_rates(a.others(), b.others())
 }
 
 /// Returns by which factor the counts of `points` vary more than independent events would, at least 1. Events that come in
@@ -94,26 +114,26 @@ pub(super) enum Level {
     Below(f64),
 }
 
-/// Returns the start of the run of steps that passes `level` by the greatest total, among those that end in `window`
-/// (Page's CUSUM). `earlier` are steps before the window.
-pub(super) fn find_start(earlier: &[Point], window: &[Point], level: Level) -> Option<u64> {
-    let mut start = None;
+/// Returns the run of `points` that passes `level` by the greatest total, among those that reach the position `end_min`
+/// (Page's CUSUM).
+pub(super) fn greatest_run(points: &[Point], level: Level, end_min: usize) -> Option<Range<usize>> {
+    let mut start = 0;
     let mut sum = 0.0;
-    let mut best_start = None;
+    let mut best_run = None;
     let mut best_sum = 0.0;
-    for (index, point) in earlier.iter().chain(window).enumerate() {
+    for (index, point) in points.iter().enumerate() {
         if sum <= 0.0 {
-            start = Some(point.start_unix_nano);
+            start = index;
             sum = 0.0;
         }
         sum += match level {
             Level::Above(level) => point.value - level * point.exposure,
             Level::Below(level) => level * point.exposure - point.value,
         };
-        if index >= earlier.len() && sum > best_sum {
-            best_start = start;
+        if index >= end_min && sum > best_sum {
+            best_run = Some(start..index + 1);
             best_sum = sum;
         }
     }
-    best_start
+    best_run
 }

@@ -8,7 +8,9 @@ use oteld_columnar::model::{LogRow, Rows, Span, SpanRow, Stream};
 use oteld_env::Random;
 use oteld_query_testing::START;
 
-use super::{Evidence, EvidenceKind, MINUTE_NANOS, Observation, Suspect, rank_services};
+use super::{
+    Evidence, EvidenceKind, MINUTE_NANOS, Observation, Suspect, excuse_daily_changes, rank_services,
+};
 use crate::baseline::{History, MissingSlice};
 use crate::errors::{self, ErrorSource, ErrorsRequest};
 use crate::operations::{self, OperationProfile, OperationsRequest};
@@ -16,6 +18,7 @@ use crate::tests::{in_memory, log, run, stream};
 use crate::timeline::{Timeline, steps};
 
 const SLICE_MINUTES: u64 = 15;
+const DAY_SLICES: usize = 96;
 
 /// The conditions during one minute. `web` has two endpoints, of which the first calls `cart`, which queries its database.
 #[derive(Clone, Copy)]
@@ -154,6 +157,7 @@ impl Generator {
         Observation {
             steps: steps(&time),
             profile: run(&rows, operations::leaf, OperationsRequest { time_unix_nano: time }),
+            sampled_share: None,
             error_logs: run(&rows, errors::leaf, logs),
             lacks_logs,
         }
@@ -186,6 +190,11 @@ fn diagnose(slices: &[Observation]) -> Vec<Suspect> {
     };
     let baseline = history.combine(selected.clone()).unwrap();
     let mut suspects = rank_services(window, &baseline, history.since(&selected).as_ref());
+    if let Some(previous) = earlier.len().checked_sub(DAY_SLICES).filter(|index| *index >= selected.end) {
+        let mut baseline = Observation::default();
+        selected.for_each(|slice| baseline.add(earlier[previous - 1 - slice].clone()));
+        excuse_daily_changes(&mut suspects, &rank_services(&earlier[previous], &baseline, None));
+    }
     suspects.retain(Suspect::is_anomalous);
     suspects
 }
@@ -245,9 +254,22 @@ fn unsteady(_: u64, random: &Random) -> Conditions {
     Conditions { work_ms, failure_share, ..USUAL.with_traffic(log_normal(random, 0.3, 1.0)) }
 }
 
+/// Fails all requests for about 20 seconds, once or twice an hour.
+fn restarts(_: u64, random: &Random) -> Conditions {
+    Conditions {
+        failure_share: if random.in_range(0..40) == 0 { 0.35 } else { 0.001 },
+        ..USUAL.with_traffic(2.0)
+    }
+}
+
+/// Fades to a request every five minutes within two hours, and recovers after four more.
+fn night(minute: u64, _: &Random) -> Conditions {
+    USUAL.with_traffic((1.0 - (minute % 360) as f64 / 120.0).max(0.02))
+}
+
 #[test]
 fn under_one_percent_of_healthy_windows_have_an_anomaly() {
-    let scenarios: [(&str, Scenario<'_>, u64); 8] = [
+    let scenarios: [(&str, Scenario<'_>, u64); 10] = [
         ("start-up", &start_up, 28),
         ("daily cycle", &daily_cycle, 96),
         ("deploys", &deploys, 60),
@@ -256,6 +278,8 @@ fn under_one_percent_of_healthy_windows_have_an_anomaly() {
         ("bursts", &bursts, 96),
         ("batch job", &batch_job, 60),
         ("unsteady", &unsteady, 96),
+        ("restarts", &restarts, 60),
+        ("night", &night, 96),
     ];
     let mut windows = 0;
     let mut reports = Vec::new();
@@ -275,10 +299,29 @@ fn under_one_percent_of_healthy_windows_have_an_anomaly() {
 }
 
 #[test]
+fn daily_schedule_is_no_anomaly_unless_it_changes() {
+    // A job calls the second endpoint for two hours, and slows `cart` down.
+    let reports = |second_day: Conditions| {
+        let first_day = Conditions { work_ms: 60.0, ..USUAL };
+        let scenario = |minute: u64, _: &Random| match minute {
+            400..520 => first_day,
+            1842..1963 => second_day,
+            _ => Conditions { searches: 0.0, ..USUAL.with_traffic(0.3) },
+        };
+        let slices = generate(1, 150, &scenario);
+        (DAY_SLICES..slices.len()).filter(|end| !diagnose(&slices[..*end]).is_empty()).count()
+    };
+    assert_eq!(reports(Conditions { work_ms: 70.0, ..USUAL }), 0);
+    assert!(reports(Conditions { work_ms: 400.0, ..USUAL }) >= 8);
+}
+
+#[test]
 fn faults_are_reported_with_their_service_and_start() {
     const SLICES: u64 = 12;
     let faults = [
         (Conditions { work_ms: 200.0, ..USUAL }, "cart", EvidenceKind::LocalLatency, 6),
+        (Conditions { work_ms: 35.0, ..USUAL }, "cart", EvidenceKind::LocalLatency, 10),
+        (Conditions { pause_share: 0.2, ..USUAL }, "cart", EvidenceKind::LocalLatency, 10),
         (Conditions { queries: 30, ..USUAL }, "cart", EvidenceKind::RequestLatency, 6),
         (Conditions { failure_share: 0.7, ..USUAL }, "cart", EvidenceKind::Failures, 6),
         (Conditions { queries: 0, ..USUAL }, "cart", EvidenceKind::MissingCalls, 14),
@@ -306,6 +349,19 @@ fn faults_are_reported_with_their_service_and_start() {
         }
     }
     assert!(misses.is_empty(), "{}", misses.join("\n"));
+}
+
+#[test]
+fn failures_that_were_already_frequent_can_become_an_anomaly() {
+    for (before, after) in [(0.1, 0.4), (0.3, 1.0), (0.7, 1.0)] {
+        let scenario = |minute: u64, _: &Random| {
+            let failure_share = if minute < 65 { before } else { after };
+            Conditions { failure_share, ..USUAL.with_traffic(2.0) }
+        };
+        let evidence = diagnose(&generate(1, 5, &scenario)).into_iter().flat_map(|suspect| suspect.evidence);
+        let kinds = Vec::from_iter(evidence.filter(|of| of.is_anomaly).map(|of| of.kind));
+        assert!(kinds.contains(&EvidenceKind::Failures), "{before} to {after}");
+    }
 }
 
 #[test]
