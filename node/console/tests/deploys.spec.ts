@@ -47,6 +47,29 @@ test("a deploy and its rollback appear on all charts of their service", async ({
   await expect(markers(page)).toHaveCount(0);
 });
 
+test("a heatmap of one service marks a deploy at its first requests", async ({ page, open, send }) => {
+  await requests(send, -40, { version: "1.0" });
+  await requests(send, -25, { version: "2.0", duration: 900 });
+  const typed = '{ resource.service.name = "web" } | histogram_over_time(duration) by (name)';
+  const views = { Latency: { text: "service:web" }, '{name="get"}': { q: typed } };
+  for (const [name, params] of Object.entries(views)) {
+    await open("traces", params);
+    const heatmap = panel(page, name);
+    await expect(markers(heatmap)).toHaveText(["2.0"]);
+    // The last cell is in the slowest row. Its requests span at most two columns.
+    const columnsApart = async () => {
+      const marker = await markers(heatmap).boundingBox();
+      const cell = await heatmap.locator(".heatmap-plot rect").last().boundingBox();
+      return marker && cell ? Math.abs(marker.x - cell.x) / cell.width : Infinity;
+    };
+    for (const width of [1400, 390]) {
+      await page.setViewportSize({ width, height: 900 });
+      await expect.poll(columnsApart).toBeLessThan(1.5);
+    }
+    await expectAccessible(page);
+  }
+});
+
 test("a deploy shows in metrics, and does not double their sum", async ({ page, open, send }) => {
   const memory = (version: string, firstMinute: number, bytes: number) =>
     send.metric(

@@ -151,6 +151,13 @@ export interface Clues {
   log: { time: string; line: string; query: string } | null;
 }
 
-export function findClues(service: string, range: TimeRange): Query<Clues> {
-  return get("/api/v1/clues", { service, ...rangeParams(range) });
+/** What the clues must explain. */
+export interface ClueSubject {
+  service: string;
+  operation?: string;
+  symptom?: "errors" | "latency";
+}
+
+export function findClues(subject: ClueSubject, range: TimeRange): Query<Clues> {
+  return get("/api/v1/clues", { ...subject, ...rangeParams(range) });
 }

@@ -75,6 +75,8 @@ export interface Evidence {
   expected: number;
   observed: number;
   is_anomaly: boolean;
+  /** Whether it would be an anomaly if the previous day had not had the same change. */
+  is_daily: boolean;
   /** When an anomaly began. */
   start: string | null;
   example_trace_id: string | null;
@@ -115,6 +117,8 @@ export interface Anomalies {
   is_anomalous: boolean;
   window: Period;
   baseline: Period;
+  /** The share of the traces that were compared, if they were a sample. */
+  sampled_share?: number;
   /** The most likely cause first. */
   services: Suspect[];
   repeated_calls: RepeatedCall[];

@@ -1,6 +1,7 @@
 // Arranges the series of TraceQL's `histogram_over_time()` as rows of cells.
 import { addIntervals, type Intervals } from "./estimate";
 import { sum, timestamps, type Grid, type Matrix } from "./series";
+import type { Source } from "./source";
 
 /** The spans with a value that is greater than `above` and at most `upTo`. */
 export interface Bucket {
@@ -17,10 +18,11 @@ export interface Histogram {
   grid: Grid;
   /** Consecutive, in ascending order. The lowest starts at minus infinity if some values are not positive. */
   buckets: Bucket[];
+  source?: Source;
 }
 
 /** Adds up the series of each bucket, and multiplies the bounds by `unit`. */
-export function toHistogram({ grid, series }: Matrix, unit = 1): Histogram {
+export function toHistogram({ grid, series, source }: Matrix, unit = 1): Histogram {
   const bounds = series.map(({ labels }) => Number(labels.__bucket) * unit);
   const positive = bounds.filter((bound) => bound > 0);
   const lowest = Math.min(...positive);
@@ -45,7 +47,7 @@ export function toHistogram({ grid, series }: Matrix, unit = 1): Histogram {
       if (labels.status === "error") failures[column] = (failures[column] ?? 0) + (value ?? 0);
     }
   }
-  return { grid, buckets: positive.length < bounds.length ? [zero, ...buckets] : buckets };
+  return { grid, source, buckets: positive.length < bounds.length ? [zero, ...buckets] : buckets };
 }
 
 /** The usual share of slow spans. */

@@ -61,7 +61,9 @@ export function Chart({ label, matrix, height, exemplars, shaded, ...options }: 
     <div class="chart">
       <div ref={canvas} class="chart-canvas" role="img" aria-label={label} style={{ height: `${height}px` }} />
       {chart && exemplars && <ExemplarMarkers chart={chart} exemplars={exemplars} />}
-      {chart && service && <DeployMarkers chart={chart} service={service} />}
+      {chart && service && (
+        <DeployMarkers service={service} plot={chart.over} position={(time) => chart.valToPos(time, "x")} />
+      )}
       {chart && shaded && <Shading chart={chart} periods={shaded} />}
       {cursor && (
         <div

@@ -1,5 +1,4 @@
 // Marks the deploys of a service on a chart.
-import type uPlot from "uplot";
 import { map } from "../../api/http";
 import { afterPrimary } from "../../api/schedule";
 import { serviceDeploys } from "../../api/versions";
@@ -10,15 +9,23 @@ import { useQuery } from "../../state/useQuery";
 
 const LABEL_PIXELS_MAX = 120;
 
+interface DeployMarkersProps {
+  service: string;
+  /** The area within the axes. */
+  plot: HTMLElement;
+  /** Returns the distance of a time from the left edge of `plot`, in pixels. */
+  position(time: number): number;
+}
+
 /** Shows nothing if the deploys cannot be loaded: the chart is still correct. */
-export function DeployMarkers({ chart, service }: { chart: uPlot; service: string }) {
+export function DeployMarkers({ service, plot, position }: DeployMarkersProps) {
   const { data } = useQuery(
     afterPrimary(map(serviceDeploys(service, range.value), (deploys) => ({ service, deploys }))),
   );
-  const { offsetLeft, offsetTop, clientWidth, clientHeight } = chart.over;
+  const { offsetLeft, offsetTop, clientWidth, clientHeight } = plot;
   // The deploys of the previous service remain while those of the next load.
   const markers = (data?.service === service ? data.deploys : [])
-    .map((deploy) => ({ deploy, x: chart.valToPos(deploy.time, "x") }))
+    .map((deploy) => ({ deploy, x: position(deploy.time) }))
     .filter(({ x }) => x >= 0 && x <= clientWidth);
   return (
     <>

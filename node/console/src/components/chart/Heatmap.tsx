@@ -1,13 +1,15 @@
-// A histogram over time. Dragging or tapping selects a region of its cells.
+// A histogram over time, with deploys. Dragging or tapping selects a region of its cells.
 import { useMemo, useRef, useState } from "preact/hooks";
 import { formatInterval } from "../../model/estimate";
 import { formatCount, formatPercent, formatTime, plural } from "../../model/format";
 import type { Bucket, Histogram } from "../../model/heatmap";
 import { BLUE, RED } from "../../model/plots";
 import { timestamps } from "../../model/series";
+import { selectedService } from "../../model/source";
 import type { TimeRange } from "../../model/time";
 import { Swatch } from "../display";
 import { useSize } from "../useSize";
+import { DeployMarkers } from "./DeployMarkers";
 import { timeLabels, timeTicks } from "./ticks";
 
 const LABEL_PIXELS_MIN = { x: 80, y: 22 };
@@ -35,7 +37,7 @@ interface HeatmapProps {
 }
 
 export function Heatmap({ label, histogram, height, format, selected, onSelect }: HeatmapProps) {
-  const { grid, buckets } = histogram;
+  const { grid, buckets, source } = histogram;
   const plot = useRef<HTMLDivElement>(null);
   const { width } = useSize(plot);
   const [cursor, setCursor] = useState<Cell>();
@@ -43,6 +45,7 @@ export function Heatmap({ label, histogram, height, format, selected, onSelect }
   const columns = timestamps(grid).length;
   const axis = { start: grid.start - grid.step, end: grid.end };
   const cells = useMemo(() => <Cells buckets={buckets} columns={columns} />, [histogram]);
+  const service = source && selectedService(source.query);
 
   function cellAt({ clientX, clientY, currentTarget }: PointerEvent): Cell {
     const box = (currentTarget as Element).getBoundingClientRect();
@@ -98,6 +101,13 @@ export function Heatmap({ label, histogram, height, format, selected, onSelect }
         {outlined && <Outline region={outlined} axis={axis} buckets={buckets} />}
         {cursor && !anchor && <Tooltip histogram={histogram} cell={cursor} columns={columns} format={format} />}
       </div>
+      {plot.current && service && (
+        <DeployMarkers
+          service={service}
+          plot={plot.current}
+          position={(time) => (width * (time - axis.start)) / (axis.end - axis.start)}
+        />
+      )}
       <p class="legend heatmap-legend">
         <Swatch color={BLUE} /> stronger colour: more spans
         {buckets.some(({ intervals }) => intervals) && " (estimated)"}

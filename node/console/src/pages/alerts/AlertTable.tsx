@@ -87,6 +87,7 @@ function Links(row: AlertRow) {
   const { alert } = row;
   const selector = alertSelector(alert.labels);
   const service = alert.state === "firing" ? serviceOf(alert) : undefined;
+  const symptom = (["errors", "latency"] as const).find((name) => name === alert.annotations.symptom);
   const showsClues = param("clues") === selector;
   return (
     <>
@@ -103,7 +104,7 @@ function Links(row: AlertRow) {
           <button onClick={() => replaceParams({ silence: selector })}>Silence</button>
         )}
       </div>
-      {service && showsClues && <ClueList service={service} />}
+      {service && showsClues && <ClueList subject={{ service, operation: alert.labels.span_name, symptom }} />}
     </>
   );
 }

@@ -1,6 +1,6 @@
 // The facts that explain a service's fault best, as its notifications carry them.
 import { useState } from "preact/hooks";
-import { findClues, type Clues } from "../../api/notifications";
+import { findClues, type Clues, type ClueSubject } from "../../api/notifications";
 import { Result } from "../../components/states";
 import { formatDuration } from "../../model/format";
 import { encodeRange, endingAt, MINUTE, type TimeRange } from "../../model/time";
@@ -9,11 +9,11 @@ import { useQuery } from "../../state/useQuery";
 
 const WINDOW = 15 * MINUTE;
 
-export function ClueList({ service }: { service: string }) {
+export function ClueList({ subject }: { subject: ClueSubject }) {
   const [window] = useState(() => endingAt(Date.now(), WINDOW));
   return (
     <section class="clues" aria-label="Clues">
-      <Result of={useQuery(findClues(service, window))}>{(clues) => <Facts clues={clues} window={window} />}</Result>
+      <Result of={useQuery(findClues(subject, window))}>{(clues) => <Facts clues={clues} window={window} />}</Result>
     </section>
   );
 }

@@ -180,7 +180,8 @@ function UsualAlertsForm({ service, situation, onClose }: DialogProps & { situat
 function saveAlert(service: string, { kind, threshold }: Choice): Promise<void> {
   const { severity, summary, unit, ...rule } = usualRule(kind, service, Number(threshold));
   const labels = { severity, service_name: templateText(service) };
-  const annotations = { summary, ...(unit && { unit }) };
+  const hasSymptom = kind === "errors" || kind === "latency";
+  const annotations = { summary, ...(unit && { unit }), ...(hasSymptom && { symptom: kind }) };
   return putRule(usualName(kind, service), { language: "promql", ...rule, labels, annotations }, true);
 }
 

@@ -13,7 +13,7 @@ import { Panel } from "../../components/layout";
 import { Notice, Result } from "../../components/states";
 import { numberColumn, Table, type Column } from "../../components/Table";
 import { PatternText } from "../../components/text";
-import { formatDuration, formatTime, plural } from "../../model/format";
+import { formatDuration, formatPercent, formatTime, plural } from "../../model/format";
 import { endingAt, HOUR, MINUTE, parseDuration, type TimeRange } from "../../model/time";
 import { peerLink, serviceLink } from "../../state/links";
 import { range } from "../../state/range";
@@ -79,7 +79,9 @@ export function AnomalyReport() {
 function Conclusion({ anomalies }: { anomalies: Anomalies }) {
   const describe = ({ traces, start, end }: Period) =>
     `${plural(traces, "trace")} from ${formatTime(start)} to ${formatTime(end)}`;
-  const basis = `Compared ${describe(anomalies.window)} with ${describe(anomalies.baseline)}.`;
+  const share = anomalies.sampled_share;
+  const sample = share ? ` Counts are estimated from ${formatPercent(share)} of them.` : "";
+  const basis = `Compared ${describe(anomalies.window)} with ${describe(anomalies.baseline)}.${sample}`;
   if (anomalies.is_anomalous)
     return (
       <Notice tone="bad">
@@ -125,7 +127,7 @@ function SuspectPanel({ suspect, isCause, shown }: SuspectPanelProps) {
         <div class="evidence-kind">
           <Badge tone={row.is_anomaly ? "bad" : "neutral"}>
             {EVIDENCE_TITLES[row.kind]}
-            {!row.is_anomaly && " (minor)"}
+            {!row.is_anomaly && (row.is_daily ? " (as yesterday)" : " (minor)")}
           </Badge>
           {row.start && <div class="muted">since {formatTime(row.start)}</div>}
         </div>

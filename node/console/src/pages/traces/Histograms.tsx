@@ -27,7 +27,7 @@ export function Histograms({ query, field }: { query: string; field: string }) {
   const isDuration = /^((span:|trace:)?duration|traceDuration|event:timeSinceStart)$/.test(field);
   return (
     <Result of={result}>
-      {({ grid, series }) => {
+      {({ grid, series, source }) => {
         const groups = byGroup(series);
         if (groups.length === 0) return <EmptyRange title="No series match" />;
         return (
@@ -36,7 +36,7 @@ export function Histograms({ query, field }: { query: string; field: string }) {
               <Panel key={name} title={name}>
                 <Heatmap
                   label={`Spans by time and ${field}`}
-                  histogram={toHistogram({ grid, series: members }, isDuration ? SECOND : 1)}
+                  histogram={toHistogram({ grid, series: members, source }, isDuration ? SECOND : 1)}
                   height={groups.length > 1 ? 120 : 280}
                   format={isDuration ? formatDuration : formatNumber}
                 />
