@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-CASES = Path(__file__).resolve().parents[2] / "query/src/template/alert/cases.txt"
+CASES = Path(__file__).resolve().parents[2] / "query/foundation/src/template/alert/cases.txt"
 TARGET = '{instance="db1.example.org:9100", job="node"}'
 # The same data as in tests.rs, next to the cases.
 SERIES = {
