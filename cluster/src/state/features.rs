@@ -35,6 +35,8 @@ pub enum Feature {
     Notifications,
     /// Enables the service of a board, and the widths, legends, colours and numbers of its panels.
     BoardOptions,
+    /// Enables the limits on the rule files of the console, which the previous release would not apply to a command.
+    ConsoleRuleLimits,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -53,7 +55,8 @@ impl Feature {
             | Feature::ChangeLogs
             | Feature::Estimates
             | Feature::Notifications
-            | Feature::BoardOptions => 2,
+            | Feature::BoardOptions
+            | Feature::ConsoleRuleLimits => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

@@ -15,8 +15,7 @@ use crate::admin::gather::Gatherer;
 use crate::admin::topology::AdminError;
 use crate::ruler::TENANT_LABEL;
 
-/// The limits of a tenant do not apply to rules, so users can add only a few, and none that runs more often.
-const RULES_MAX: usize = 100;
+/// The limits of a tenant do not apply to rules, so users can add none that runs more often. The metadata limits their number.
 const INTERVAL: &str = "1m";
 const RULE_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of alerts of one rule.
@@ -110,16 +109,8 @@ async fn save_file(gatherer: &Gatherer, file: UserFile) -> Result<StatusCode, Ad
 
     let state = gatherer.latest_state().await?;
     let exists = state.rule_files.contains_key(&(tenant.clone(), name.clone()));
-    let files = state.rule_files.keys();
-    let count =
-        files.filter(|(owner, file)| *owner == tenant && file.starts_with(CONSOLE_FILE_PREFIX)).count();
     if exists && !may_replace {
         return Err(AdminError::Conflict(format!("{subject} already exists; choose another name")));
-    }
-    if !exists && count >= RULES_MAX {
-        return Err(AdminError::Invalid(format!(
-            "a tenant can create {RULES_MAX} alerts and SLOs this way; delete one, or load a file with `otelctl rules load`"
-        )));
     }
     let load = [(name.clone(), text)].into();
     let change =

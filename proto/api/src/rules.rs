@@ -11,8 +11,7 @@ use thiserror::Error;
 pub const CHANGE_RULES_PATH: &str = "/api/v1/admin/rules";
 pub const ALERT_RULE_PATH: &str = "/api/v1/alert-rules/{name}";
 
-/// The start of the names of the files that hold an [`AlertRule`].
-pub const CONSOLE_FILE_PREFIX: &str = "console/";
+pub use oteld_types::policy::CONSOLE_FILE_PREFIX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

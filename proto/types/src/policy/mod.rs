@@ -14,6 +14,9 @@ pub use token::{
     Grant, GrantError, Scope, Secret, Token, TokenError, TokenHash, TokenId, TokenOrigin, Tokens,
 };
 
+/// The start of the names of the rule files that users create in the console.
+pub const CONSOLE_FILE_PREFIX: &str = "console/";
+
 /// The limits, redaction rules and query settings of one tenant, or the defaults of all tenants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
