@@ -188,9 +188,30 @@ impl Oidc {
         match verdict {
             // Without a key id, only the signature reveals that the provider has a new key.
             Err(Denial::Jwt(WRONG_SIGNATURE)) if header.kid.is_none() => Err(Denial::UnknownKey),
-            verdict => verdict.map(|token| principal(&self.config, &token.claims)),
+            Err(denial) => Err(denial),
+            Ok(token) => {
+                check_purpose(&self.config, &token.claims).map(|()| principal(&self.config, &token.claims))
+            }
         }
     }
+}
+
+/// Rejects the JWTs that the provider has signed for another purpose than access to oteld (RFC 8725, section 3.12).
+fn check_purpose(config: &OidcConfig, claims: &Value) -> Result<(), Denial> {
+    if !claims["iss"].is_string() {
+        return Err(Denial::Jwt("its `iss` is not a string"));
+    }
+    // Logout tokens and other security events have this claim (RFC 8417).
+    if claims.get("events").is_some() {
+        return Err(Denial::Jwt("it reports an event, and is not a credential"));
+    }
+    // Any client may hold an access token, but an ID token belongs to one (OpenID Connect Core 1.0, section 3.1.3.7).
+    let is_access_token =
+        !config.audience.is_empty() && strings(claims, "aud").any(|name| name == config.audience);
+    if !is_access_token && claims.get("azp").is_some_and(|party| *party != *config.client_id) {
+        return Err(Denial::Jwt("its `azp` is not `oidc.client_id`"));
+    }
+    Ok(())
 }
 
 pub(super) async fn read_json(mut response: Response) -> Result<Value, FetchError> {

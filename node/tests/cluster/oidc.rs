@@ -70,7 +70,10 @@ async fn claims_are_checked_and_keys_follow_the_provider() {
         ("exp", Value::Null, "needs the claims"),
         ("nbf", json!(seconds + 3000), "not valid yet"),
         ("iss", json!("https://other.example"), "`iss` is not"),
+        ("iss", json!([issuer]), "`iss` is not a string"),
         ("aud", json!("other"), "`aud` does not"),
+        ("azp", json!("collector"), "200 OK"),
+        ("events", json!({}), "not a credential"),
         ("scope", json!(["admin", "oteld:write"]), "needs the read scope"),
         ("org", json!({ "id": "" }), "no valid tenant"),
         ("org", json!({ "id": ["shop", "bank"] }), "several tenants"),
@@ -93,14 +96,15 @@ async fn sign_in_returns_only_an_id_token_that_grants_access() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let issuer = format!("http://{}", listener.local_addr().unwrap());
     let key = Key::new("key");
-    let id_token = |audience: &str, scope: &str| {
+    let id_token = |audience: &str, party: &str, scope: &str| {
         let expiry = now() / 1_000_000_000 + 3600;
-        key.sign(&json!({ "iss": issuer, "aud": audience, "exp": expiry, "scope": scope, "tenant": "shop" }))
+        key.sign(&json!({ "iss": issuer, "aud": audience, "azp": party, "exp": expiry, "scope": scope, "tenant": "shop" }))
     };
     let tokens = BTreeMap::from([
-        ("valid", id_token("console", "oteld:edit")),
-        ("foreign", id_token("other", "oteld:edit")),
-        ("without-role", id_token("console", "")),
+        ("valid", id_token("console", "console", "oteld:edit")),
+        ("of-other-party", id_token("console", "other", "oteld:edit")),
+        ("foreign", id_token("other", "other", "oteld:edit")),
+        ("without-role", id_token("console", "console", "")),
     ]);
     let exchange = async move |headers: HeaderMap, Form(form): Form<BTreeMap<String, String>>| {
         // `console:a%2Bb`
@@ -134,6 +138,7 @@ async fn sign_in_returns_only_an_id_token_that_grants_access() {
     };
     responds(sign_in("wrong"), "the provider rejected the sign-in: invalid_grant").await;
     responds(sign_in("foreign"), "`aud`").await;
+    responds(sign_in("of-other-party"), "`azp`").await;
     responds(sign_in("without-role"), "has no role").await;
     let session: Value = sign_in("valid").send().await.unwrap().json().await.unwrap();
     let save = front
