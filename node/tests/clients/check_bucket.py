@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests `otelctl backup` to an S3-compatible server (moto) and `otelctl restore` into another cluster.
+"""Tests `otelctl backup` to an encrypting S3-compatible server (moto), and `otelctl restore` into another cluster.
 
 Prints PASS or FAIL at the end; exits with 0 or 1.
 """
@@ -9,7 +9,7 @@ import pathlib
 import subprocess
 import sys
 
-from oteld import Oteld, Queries, free_ports, start_s3
+from oteld import Oteld, Queries, free_ports, start_s3, unencrypted_objects
 
 ITEMS = 20_000
 
@@ -50,9 +50,10 @@ def main():
     otelctl(second, "restore", "s3://backups/oteld")
     found = second.queries.rows()
     second.oteld.stop()
+    unencrypted = unencrypted_objects("backups")
     server.kill()
-    passed = found == held and sum(rows for rows, _ in held) >= 3 * ITEMS
-    print("PASS" if passed else f"FAIL: {held} were backed up, and {found} restored")
+    passed = not unencrypted and found == held and sum(rows for rows, _ in held) >= 3 * ITEMS
+    print("PASS" if passed else f"FAIL: {held} were backed up, and {found} restored; not encrypted: {unencrypted}")
     return 0 if passed else 1
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests tiering to an S3 server (moto): a restart, the block cache under faults, and a bucket outage.
+"""Tests tiering to an S3 server (moto): server-side encryption, a restart, the block cache under faults, and a bucket outage.
 
 Prints PASS or FAIL at the end; exits with 0 or 1.
 """
@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 
-from oteld import Oteld, Queries, free_ports, start_s3
+from oteld import Oteld, Queries, free_ports, start_s3, unencrypted_objects
 
 ITEMS = 60_000
 
@@ -86,6 +86,7 @@ def main():
     failed = check_cache(oteld, start, queries, metric, options.work / "data" / "object-cache")
     if not before == after or sum(count for count, _ in after) < 3 * ITEMS:
         failed.append(f"rows changed across a restart: {before} before, {after} after")
+    failed.extend(f"{key} is not encrypted" for key in unencrypted_objects("history"))
     moto.kill()
     oteld.stop()
     # Start with a cold cache.

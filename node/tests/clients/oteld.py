@@ -59,6 +59,9 @@ class Oteld:
             return f"did not exit within {STOP_SECONDS} s"
 
 
+KMS_KEY = "alias/oteld"
+
+
 def start_s3(work, bucket):
     """Starts an S3-compatible server (moto), creates `bucket`, and sets the AWS_* variables for later subprocesses."""
     (port,) = free_ports(1)
@@ -69,7 +72,17 @@ def start_s3(work, bucket):
     opener().open(urllib.request.Request(f"http://{address}/{bucket}", method="PUT")).close()
     os.environ |= {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
     os.environ["AWS_ENDPOINT_URL"] = f"http://{address}"
+    os.environ |= {"AWS_SERVER_SIDE_ENCRYPTION": "aws:kms", "AWS_SSE_KMS_KEY_ID": KMS_KEY}
     return server
+
+
+def unencrypted_objects(bucket):
+    """Returns the keys of the objects that the server of `start_s3` was not asked to encrypt with `KMS_KEY`."""
+    import boto3  # A dependency of moto.
+
+    client = boto3.client("s3", region_name="us-east-1")
+    keys = [item["Key"] for item in client.list_objects_v2(Bucket=bucket)["Contents"]]
+    return [key for key in keys if client.head_object(Bucket=bucket, Key=key).get("SSEKMSKeyId") != KMS_KEY]
 
 
 class Queries:
