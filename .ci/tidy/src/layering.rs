@@ -185,7 +185,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             // Only its tests import `tenancy`.
             ("parameters", "tenancy"),
             ("rejection", ""),
-            ("auth", "config tls tenancy cluster_view rejection"),
+            ("auth", "config tls tenancy cluster_view parameters rejection"),
             ("quota", "peers"),
             // `write` and `read` import `storage` because a front uses its node's local store directly.
             ("storage", "config cluster_view peers"),
@@ -196,7 +196,10 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("deletion", "tenancy parameters auth read admin"),
             ("console", ""),
             ("jobs", "cluster_view readiness peers"),
-            ("ruler", "config tls telemetry tenancy peers parameters rejection write read jobs derived"),
+            (
+                "ruler",
+                "config tls telemetry tenancy peers parameters rejection quota write read jobs derived",
+            ),
             ("derived", "cluster_view write read jobs admin"),
             ("usage", "auth read admin jobs"),
             ("doctor", "read admin"),

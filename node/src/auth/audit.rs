@@ -1,4 +1,4 @@
-//! The audit log: administrative changes, downloads of stored data, and denied requests.
+//! The audit log: administrative changes, downloads of stored data, denied requests, and optionally all reads.
 //!
 //! Records go to the node's log under the target `audit`, which self-telemetry does not export, and to `audit.file`.
 
@@ -15,6 +15,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use chrono::{DateTime, SecondsFormat};
 use http::StatusCode;
+use http::request::Parts;
 use oteld_api::admin::access::TOKENS_PATH;
 use oteld_api::admin::backup::{RESTORE_PATH, SNAPSHOTS_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
@@ -30,6 +31,7 @@ use tracing::{info, warn};
 
 use super::Denial;
 use crate::config::{Config, ConfigError};
+use crate::parameters::{ParameterList, is_form};
 
 /// Further failures with the same reason are only counted, so that a client without credentials cannot fill the disk.
 const FAILURES_PER_MINUTE_MAX: u64 = 120;
@@ -39,6 +41,8 @@ const PENDING_FAILURES_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// Limit on a text that an unauthenticated client can influence.
 const TEXT_CHARS_MAX: usize = 300;
+/// Limit on the recorded parameters of a read.
+const READ_BYTES_MAX: usize = 64 << 10;
 /// The `reason` of a failed handshake.
 const HANDSHAKE: &str = "tls";
 
@@ -51,11 +55,13 @@ pub struct AuditDetail(pub String);
 pub(super) struct AuditRecord {
     pub time: String,
     pub node: String,
-    /// `admin`, `retention` or `denied`.
+    /// `admin`, `read`, `retention` or `denied`.
     pub event: &'static str,
     pub client: Option<SocketAddr>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub principal: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub tenant: String,
     pub request: String,
     #[serde(skip_serializing_if = "Value::is_null")]
     pub body: Value,
@@ -75,6 +81,7 @@ pub struct AuditLog(Arc<Inner>);
 struct Inner {
     env: Env,
     node: String,
+    records_reads: bool,
     /// The lock orders the appends.
     file: Option<tokio::sync::Mutex<PathBuf>>,
     file_error: Mutex<Option<String>>,
@@ -108,8 +115,9 @@ impl AuditLog {
         let file = (!config.audit.file.is_empty()).then(|| PathBuf::from(&config.audit.file));
         if let Some(path) = &file {
             let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            let created =
-                dir.map_or(Ok(()), |dir| env.disk.create_dir_all(dir)).and_then(|()| append(env, path, ""));
+            let created = dir
+                .map_or(Ok(()), |dir| env.disk.create_dir_all(dir))
+                .and_then(|()| append(env, path, "", true));
             let reason = |error| format!("cannot write {}: {error}", path.display());
             created
                 .map_err(|error| ConfigError::Invalid { key: "audit.file".into(), reason: reason(error) })?;
@@ -118,6 +126,7 @@ impl AuditLog {
         Ok(AuditLog(Arc::new(Inner {
             env: env.clone(),
             node: config.node.name.clone(),
+            records_reads: config.audit.reads,
             file: file.map(Into::into),
             file_error: Mutex::default(),
             pending_failures: Arc::new(Semaphore::new(PENDING_FAILURES_MAX)),
@@ -169,6 +178,26 @@ impl AuditLog {
             response
         });
         task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    }
+
+    /// Runs a request that reads telemetry. If reads are audited, it is recorded first, because its response may never end.
+    pub(super) async fn run_read_request(
+        &self,
+        record: AuditRecord,
+        request: Request,
+        next: Next,
+    ) -> Response {
+        if !self.0.records_reads {
+            return next.run(request).await;
+        }
+        let (head, body) = request.into_parts();
+        let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
+            return (StatusCode::BAD_REQUEST, "the request body is incomplete or too large").into_response();
+        };
+        let request = format!("{} {}", head.method, head.uri.path());
+        let detail = describe_read(&head, &body);
+        self.write(AuditRecord { event: "read", request, detail, ..record }).await;
+        next.run(Request::from_parts(head, body.into())).await
     }
 
     /// Records what the cluster does to a tenant's data without a request.
@@ -234,9 +263,12 @@ impl AuditLog {
         }
         if let Some(file) = file {
             let file = file.lock().await;
+            // Queries must not wait for each other's syncs.
+            let is_synced = record.event != "read";
             let for_work = env.clone();
             let path = file.clone();
-            let written = env.tasks.blocking(move || append(&for_work, &path, &(line + "\n"))).await;
+            let written =
+                env.tasks.blocking(move || append(&for_work, &path, &(line + "\n"), is_synced)).await;
             *file_error.lock() = written.err().map(|error| format!("cannot write `audit.file`: {error}"));
         }
     }
@@ -262,10 +294,28 @@ impl AuditLog {
 }
 
 /// Opens the file for each record, so that it can be rotated by renaming.
-fn append(env: &Env, path: &Path, text: &str) -> io::Result<()> {
+fn append(env: &Env, path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
     let file = env.disk.open(path, true)?;
     file.write_all_at(file.len()?, text.as_bytes())?;
-    file.sync_data()
+    if is_synced { file.sync_data() } else { Ok(()) }
+}
+
+/// Returns the decoded parameters of a read, or else its body if that is text, such as the call of an MCP tool.
+fn describe_read(head: &Parts, body: &[u8]) -> String {
+    let mut parameters = ParameterList::of_url(&head.uri);
+    let mut other_body = None;
+    if is_form(&head.headers) {
+        parameters.append_form(body);
+    } else {
+        other_body = str::from_utf8(body).ok().filter(|text| !text.is_empty()).map(str::to_owned);
+    }
+    let parts = parameters.pairs().map(|(name, value)| format!("{name}={value}")).chain(other_body);
+    let mut text = Vec::from_iter(parts).join(" ");
+    if text.len() > READ_BYTES_MAX {
+        let marker = format!("... ({} bytes)", text.len());
+        text.replace_range(text.floor_char_boundary(READ_BYTES_MAX).., &marker);
+    }
+    text
 }
 
 /// Hides the patterns of redaction masks, because operators mask leaked secrets literally.

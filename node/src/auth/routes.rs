@@ -74,11 +74,17 @@ async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) ->
     let mut record =
         AuditRecord { client: head.extensions.get::<SocketAddr>().copied(), ..AuditRecord::default() };
     let verdict = guard.authorize(&mut head, &mut record.principal).await;
+    if let Some(Ok(tenant)) = head.extensions.get().map(RequestContext::tenant) {
+        record.tenant = tenant.0.to_string();
+    }
     let request = Request::from_parts(head, body);
     let audit = &guard.auth.audit;
     match verdict {
         Ok(()) if matches!(guard.scope, Some(Scope::Admin | Scope::Edit)) => {
             Box::pin(audit.run_admin_request(record, request, next)).await
+        }
+        Ok(()) if guard.scope == Some(Scope::Read) => {
+            Box::pin(audit.run_read_request(record, request, next)).await
         }
         Ok(()) => next.run(request).await,
         Err(denial) => {

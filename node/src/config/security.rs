@@ -81,6 +81,8 @@ pub struct OidcConfig {
 pub struct AuditConfig {
     /// A file to which audit records are appended as JSON lines, in addition to the node's log.
     pub file: String,
+    /// Whether each request with the scope `read` is recorded too.
+    pub reads: bool,
 }
 
 impl Default for TlsConfig {

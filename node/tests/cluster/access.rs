@@ -261,3 +261,36 @@ async fn pages_of_other_origins_cannot_call_the_admin_api() {
     }
     assert_eq!(denial(request().header("origin", &front.query)).await, None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_are_audited_with_their_tenant_and_query() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("audit.log");
+    let settings = [&format!("audit.file={}", file.display()), "audit.reads=true"];
+    let (_process, front) = single_node(&dir.path().join("node"), &settings).await;
+    let url = |path: &str| format!("{}{path}", front.query);
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "ping" });
+    for (request, expected, detail) in [
+        (
+            front.http.get(url("/api/v1/logs?q=card%20declined")),
+            "GET /api/v1/logs",
+            "q=card declined".to_owned(),
+        ),
+        (
+            front.http.post(url("/api/v1/query?time=1")).form(&[("query", "1+1")]),
+            "POST /api/v1/query",
+            "time=1 query=1+1".to_owned(),
+        ),
+        (
+            front.http.post(url("/mcp")).header("accept", "application/json, text/event-stream").json(&call),
+            "POST /mcp",
+            call.to_string(),
+        ),
+    ] {
+        responds(request.header("x-scope-orgid", "shop"), "200 OK").await;
+        let records = std::fs::read_to_string(&file).unwrap();
+        let last: serde_json::Value = serde_json::from_str(records.lines().last().unwrap()).unwrap();
+        let fields = ["event", "tenant", "request", "detail"].map(|name| last[name].as_str().unwrap());
+        assert_eq!(fields, ["read", "shop", expected, &detail]);
+    }
+}
