@@ -67,6 +67,9 @@ pub trait Backend: Sync {
     /// Returns whether any group of the tenant has a rule with the same [`RuleKey::identity`].
     fn has_rule(&self, key: RuleKey) -> bool;
 
+    /// Charges further alerts to the group, until its evaluation ends. Fails if the tenant has too many.
+    fn reserve_alerts(&self, bytes: usize) -> Result<(), QueryError>;
+
     /// Runs CPU-heavy work.
     fn compute<T: Send + 'static>(
         &self,
@@ -224,6 +227,9 @@ impl<B: Backend> Evaluator<B> {
             let mut alerts = self.expand(rule, vector, tick).await?;
             if let Some(warning) = warning {
                 alerts.values_mut().for_each(|alert| alert.annotations.set(WARNING_ANNOTATION, &warning));
+            }
+            if let bytes @ 1.. = state.growth_bytes(&alerts) {
+                self.backend.reserve_alerts(bytes)?;
             }
             if state.is_restoring(tick.time_ms)
                 && alerts.keys().any(|labels| !state.alerts.contains_key(labels))

@@ -92,6 +92,11 @@ impl Alert {
         }
     }
 
+    /// Estimates the memory of the alert with these `labels`.
+    pub(crate) fn bytes(&self, labels: &Labels) -> usize {
+        size_of::<(Labels, Alert)>() + labels.bytes() + self.annotations.bytes()
+    }
+
     pub fn state(&self) -> AlertState {
         match (self.fired_at_ms, self.resolved_at_ms) {
             (_, Some(_)) => AlertState::Inactive,
@@ -105,6 +110,11 @@ impl GroupState {
     /// Counts the rules that have a [`RuleState::failure`].
     pub fn failures(&self) -> usize {
         self.rules.values().filter_map(RuleState::failure).count()
+    }
+
+    /// Estimates the memory of all alerts.
+    pub fn alert_bytes(&self) -> usize {
+        self.rules.values().flat_map(|rule| &rule.alerts).map(|(labels, alert)| alert.bytes(labels)).sum()
     }
 
     /// Yields the time at which the alerts of each rule were computed.
@@ -180,6 +190,13 @@ impl RuleState {
             }
             None => {}
         }
+    }
+
+    /// Returns the most bytes that [`Self::advance`] adds. Alerts that are absent from `current` can remain.
+    pub(crate) fn growth_bytes(&self, current: &BTreeMap<Labels, Alert>) -> usize {
+        let added: usize = current.iter().map(|(labels, alert)| alert.bytes(labels)).sum();
+        let replaced = self.alerts.iter().filter(|(labels, _)| current.contains_key(labels));
+        added.saturating_sub(replaced.map(|(labels, alert)| alert.bytes(labels)).sum())
     }
 
     /// Applies the result of the expression at `time_ms`, given as pending alerts.

@@ -25,6 +25,7 @@ struct Storage {
     warning: Option<String>,
     is_read_only: bool,
     has_moved_rules: bool,
+    has_too_many_alerts: bool,
 }
 
 impl Storage {
@@ -63,6 +64,11 @@ impl Backend for Arc<Mutex<Storage>> {
 
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         work()
+    }
+
+    fn reserve_alerts(&self, _: usize) -> Result<(), QueryError> {
+        let is_full = self.lock().has_too_many_alerts;
+        if is_full { Err(QueryError::new(QueryErrorKind::Limit, "too many alerts")) } else { Ok(()) }
     }
 
     fn has_rule(&self, _: RuleKey) -> bool {
@@ -341,4 +347,15 @@ fn warning_of_a_query_reaches_the_rule_and_its_alerts() {
         let (_, alert) = world.first_rule().active().next().unwrap();
         assert_eq!(alert.annotations.get("oteld_warning"), warning.unwrap_or_default());
     }
+}
+
+#[test]
+fn tenant_at_its_limit_keeps_and_resolves_alerts_but_adds_none() {
+    let mut world = World::new("{alert: A, expr: input}");
+    assert_eq!(world.step(true), Firing);
+    world.storage.lock().has_too_many_alerts = true;
+    assert_eq!([true, false].map(|has_input| world.step(has_input)), [Firing, Inactive]);
+    assert_eq!(world.state.failures(), 0);
+    world.set(&[("__name__", "input"), ("host", "b")], 1.0);
+    assert_eq!((world.step(false), world.state.failures()), (Inactive, 1));
 }

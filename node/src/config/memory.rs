@@ -8,7 +8,7 @@ pub const BUDGET_BYTES_MIN: u64 = 128 << 20;
 impl Config {
     /// Caps each memory limit at its share of the budget: `node.memory_bytes_max`, or half of `machine_bytes`.
     ///
-    /// The shares of the node's roles add up to at most 31/32 of the budget. Returns the budget in bytes and the keys
+    /// The shares of the node's roles add up to at most the budget. Returns the budget in bytes and the keys
     /// that were lowered.
     pub fn share_memory(&mut self, machine_bytes: u64) -> (u64, Vec<&'static str>) {
         let all = match self.node.memory_bytes_max {
@@ -35,6 +35,7 @@ impl Config {
         lower("storage.query_memory_bytes_max", &mut self.storage.query_memory_bytes_max, all / 4);
         lower("query.memory_bytes_max", &mut self.query.memory_bytes_max, all / 4);
         lower("query.cache_bytes_max", &mut self.query.cache_bytes_max, all / 32);
+        lower("rules.alert_bytes_max", &mut self.rules.alert_bytes_max, all / 32);
         if !self.object_store.url.is_empty() {
             let cache = &mut self.object_store.cache_memory_bytes_max;
             lower("object_store.cache_memory_bytes_max", cache, all / 16);
@@ -59,6 +60,7 @@ mod tests {
             + config.object_store.cache_memory_bytes_max
             + config.query.memory_bytes_max
             + config.query.cache_bytes_max
+            + config.rules.alert_bytes_max
     }
 
     #[test]
@@ -68,8 +70,8 @@ mod tests {
         assert_eq!(config, Config::default());
         config.object_store.url = "s3://bucket".into();
         let (all, lowered) = config.share_memory(3 << 29);
-        assert!(all == 3 << 28 && lowered.len() == 9, "{lowered:?}");
-        assert!(total_bytes(&config) <= all / 32 * 31);
+        assert!(all == 3 << 28 && lowered.len() == 10, "{lowered:?}");
+        assert!(total_bytes(&config) <= all);
     }
 
     #[test]

@@ -32,8 +32,11 @@ pub struct RulesConfig {
     /// The longest time between two transmissions of a firing alert.
     #[serde(with = "units::duration")]
     pub resend_interval: Duration,
-    /// Maximum number of concurrent rule queries.
+    /// Maximum number of concurrent rule queries. A tenant that has none running may exceed it by one.
     pub concurrency_max: usize,
+    /// Limit on the memory of the alerts of all tenants.
+    #[serde(with = "units::size")]
+    pub alert_bytes_max: u64,
 }
 
 impl Default for RulesConfig {
@@ -50,6 +53,7 @@ impl Default for RulesConfig {
             query_offset: Duration::ZERO,
             resend_interval: Duration::from_mins(1),
             concurrency_max: 8,
+            alert_bytes_max: 256 << 20,
         }
     }
 }

@@ -6,21 +6,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_columnar::model::Tenant;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+/// `K` identifies a tenant.
 #[derive(Clone)]
-pub(super) struct FairQueue(Arc<Mutex<State>>);
+pub(crate) struct FairQueue<K>(Arc<Mutex<State<K>>>);
 
-#[derive(Default)]
-struct State {
+struct State<K> {
     capacity: u64,
     running: u64,
     /// Counts arrivals and grants.
     clock: u64,
     /// The tenants that hold or await permits.
-    queues: BTreeMap<Tenant, Queue>,
+    queues: BTreeMap<K, Queue>,
 }
 
 #[derive(Default)]
@@ -33,30 +32,35 @@ struct Queue {
 }
 
 /// A position in the queue, and then a permit. Dropping it releases either.
-pub(super) struct Permit {
-    queue: FairQueue,
-    tenant: Tenant,
+pub(crate) struct Permit<K: Ord> {
+    queue: FairQueue<K>,
+    tenant: K,
     arrival: u64,
 }
 
-impl FairQueue {
-    pub(super) fn new(capacity: usize) -> Self {
-        FairQueue(Arc::new(Mutex::new(State { capacity: capacity as u64, ..State::default() })))
+impl<K: Clone + Ord> FairQueue<K> {
+    pub(crate) fn new(capacity: usize) -> Self {
+        FairQueue(Arc::new(Mutex::new(State {
+            capacity: capacity as u64,
+            running: 0,
+            clock: 0,
+            queues: BTreeMap::new(),
+        })))
     }
 
     /// Waits for a permit, of which `tenant` may hold `limit`. Cancel-safe.
-    pub(super) async fn acquire(&self, tenant: &Tenant, limit: u64) -> Permit {
+    pub(crate) async fn acquire(&self, tenant: &K, limit: u64) -> Permit<K> {
         let (permit, granted) = self.enqueue(tenant, limit);
         _ = granted.await;
         permit
     }
 
     /// Returns the numbers of a tenant's running and waiting requests.
-    pub(super) fn lengths(&self, tenant: &Tenant) -> (u64, u64) {
+    pub(super) fn lengths(&self, tenant: &K) -> (u64, u64) {
         self.0.lock().queues.get(tenant).map_or((0, 0), |queue| (queue.running, queue.waiting.len() as u64))
     }
 
-    fn enqueue(&self, tenant: &Tenant, limit: u64) -> (Permit, oneshot::Receiver<()>) {
+    fn enqueue(&self, tenant: &K, limit: u64) -> (Permit<K>, oneshot::Receiver<()>) {
         let mut state = self.0.lock();
         let (sender, granted) = oneshot::channel();
         state.clock += 1;
@@ -72,7 +76,7 @@ impl FairQueue {
     }
 }
 
-impl State {
+impl<K> State<K> {
     fn dispatch(&mut self) {
         loop {
             let eligible = self
@@ -92,7 +96,7 @@ impl State {
     }
 }
 
-impl Drop for Permit {
+impl<K: Ord> Drop for Permit<K> {
     fn drop(&mut self) {
         let state = &mut *self.queue.0.lock();
         let queue = state.queues.get_mut(&self.tenant).expect("a queue outlives its permits");
@@ -118,7 +122,7 @@ mod tests {
         #[test]
         fn permits_are_bounded_fair_and_never_idle(capacity in 1..6_u64, operations in prop::collection::vec((0..8_usize, 0..100_usize), 0..80)) {
             let queue = FairQueue::new(capacity as usize);
-            let tenants = ["a", "b", "c", "d", "e"].map(Tenant::new);
+            let tenants = ["a", "b", "c", "d", "e"];
             let mut requests = Vec::new();
             let lengths = || tenants.each_ref().map(|tenant| queue.lengths(tenant));
             for (operation, index) in operations {

@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 use self::classifier::Classifier;
 use self::discards::DiscardTable;
 pub use self::discards::{Discard, DiscardReason};
-use self::fair_queue::FairQueue;
+pub(crate) use self::fair_queue::{FairQueue, Permit};
 use self::isolation::{InFlight, Lane};
 use self::rate::RateLimiter;
 use self::series::ActiveSeries;
@@ -76,7 +76,7 @@ pub struct Tenants {
     states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
     classifier: Mutex<Classifier>,
     discards: Mutex<DiscardTable>,
-    queries: FairQueue,
+    queries: FairQueue<Tenant>,
     waiting_bytes: Semaphore,
 }
 

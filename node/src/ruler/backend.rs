@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use oteld_api::rules::CONSOLE_FILE_PREFIX;
 use oteld_columnar::model::{RequestId, Tenant};
-use oteld_env::hold_until_work_ends;
+use oteld_env::{Priority, hold_until_work_ends};
 use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
@@ -16,6 +17,8 @@ use oteld_query::traceql::{self, MetricsExecution};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Language, Query, RuleKey, Vector};
 
+use super::catalog::GroupId;
+use super::scheduler::Queue;
 use super::{Ruler, samples};
 use crate::read::api::anomalies::find_anomalies;
 use crate::read::execute;
@@ -23,14 +26,17 @@ use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
 
 const SAMPLES_PER_WRITE: usize = 5000;
 
-pub(super) struct TenantBackend {
-    pub ruler: Arc<Ruler>,
-    pub tenant: Tenant,
+/// The backend of one group.
+pub(super) struct GroupBackend {
+    ruler: Arc<Ruler>,
+    id: GroupId,
+    tenant: Tenant,
+    queue: Queue,
 }
 
-impl Backend for TenantBackend {
+impl Backend for GroupBackend {
     async fn query(&self, query: Query) -> Result<Answer, QueryError> {
-        let permit = self.ruler.query_permits.clone().acquire_owned().await;
+        let permit = self.ruler.scheduler.acquire(&self.queue).await;
         let timeout_ms = self.ruler.data.read.limits.timeout_ms;
         let run = async {
             match query.language {
@@ -40,7 +46,8 @@ impl Backend for TenantBackend {
                 Language::TraceQl => self.traceql(query).await.map(Answer::from),
             }
         };
-        match QueryDeadline::after(timeout_ms).wait(hold_until_work_ends(permit, Box::pin(run))).await? {
+        let run = hold_until_work_ends(permit, Priority::Query.scope(Box::pin(run)));
+        match QueryDeadline::after(timeout_ms).wait(run).await? {
             Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
         }
@@ -48,7 +55,7 @@ impl Backend for TenantBackend {
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
         let encode = move || Vec::from_iter(samples.chunks(SAMPLES_PER_WRITE).map(samples::encode));
-        for message in self.compute(encode).await {
+        for message in self.blocking(encode).await {
             self.remote_write(message).await?;
         }
         Ok(())
@@ -58,8 +65,19 @@ impl Backend for TenantBackend {
         self.ruler.catalog().rules.contains(&(self.tenant.0.to_string(), key.identity()))
     }
 
+    fn reserve_alerts(&self, bytes: usize) -> Result<(), QueryError> {
+        let mut outcome = Ok(());
+        // A reservation is no news for the other fronts.
+        self.ruler.states.send_if_modified(|table| {
+            outcome = table.reserve(&self.id, bytes);
+            false
+        });
+        outcome.map_err(|error| QueryError::new(QueryErrorKind::Limit, error.to_string()))
+    }
+
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        self.ruler.env.tasks.blocking(work).await
+        let permit = self.ruler.scheduler.acquire(&self.queue).await;
+        hold_until_work_ends(permit, Priority::Query.scope(async { self.blocking(work).await })).await
     }
 
     fn now_ms(&self) -> i64 {
@@ -67,11 +85,20 @@ impl Backend for TenantBackend {
     }
 }
 
-impl TenantBackend {
+impl GroupBackend {
+    pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
+        let queue = Queue { tenant: id.tenant.clone(), is_console: id.file.starts_with(CONSOLE_FILE_PREFIX) };
+        GroupBackend { ruler, tenant: Tenant::new(&id.tenant), id, queue }
+    }
+
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        self.ruler.env.tasks.blocking(work).await
+    }
+
     async fn promql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Answer, QueryError> {
         let read = &self.ruler.data.read;
         let limits = self.ruler.data.read.limits.clone();
-        let plan = self.compute(move || Plan::instant(&text, time_ms, lookback_ms, &limits)).await?;
+        let plan = self.blocking(move || Plan::instant(&text, time_ms, lookback_ms, &limits)).await?;
         let to_answer = |mut output: QueryOutput, _| {
             let vector = match output.data {
                 Data::Vector { samples, .. } => samples,
@@ -89,7 +116,7 @@ impl TenantBackend {
         let time_unix_nano = time_ms.max(0) as u64 * 1_000_000;
         let kind = QueryTime::Instant { time_unix_nano };
         let parameters = QueryParameters { kind, limit: 1, direction: Direction::Backward };
-        let mut plan = self.compute(move || logql::plan(&text, parameters, &limits)).await?;
+        let mut plan = self.blocking(move || logql::plan(&text, parameters, &limits)).await?;
         plan.bind_now(time_unix_nano);
         let to_vector = |outcome: QueryOutcome<QueryResult>| match outcome.value {
             QueryResult::Vector { samples, .. } => Ok(samples
@@ -105,7 +132,7 @@ impl TenantBackend {
     async fn traceql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Vector, QueryError> {
         let read = &self.ruler.data.read;
         let length_max = read.limits.query_length_max;
-        let query = self.compute(move || traceql::parse_metrics(&text, length_max)).await?;
+        let query = self.blocking(move || traceql::parse_metrics(&text, length_max)).await?;
         let [start, end] = [time_ms - lookback_ms, time_ms].map(|ms| ms.max(0) as u64 * 1_000_000);
         let execution = MetricsExecution::new(query, Intervals::one(start..end), 0);
         let found = execute::traceql::metrics(read, &self.tenant, execution).await?.require_complete()?;
@@ -115,7 +142,7 @@ impl TenantBackend {
             let labels = BTreeMap::from_iter(labels.filter(|(_, value)| !value.is_empty()));
             Some((Labels::from_iter(labels), Sample::Float(*series.samples.values().next()?)))
         };
-        Ok(self.compute(move || found.value.series.into_iter().filter_map(to_sample).collect()).await)
+        Ok(self.blocking(move || found.value.series.into_iter().filter_map(to_sample).collect()).await)
     }
 
     /// Returns the score of each service that has an anomaly.
@@ -148,7 +175,7 @@ impl TenantBackend {
             let context = DecodeContext { tenant: &tenant, occurrence, series_cache: &cache, redactor: None };
             (decode_remote_write(context, &Default::default(), &message, &mut ticket), ticket)
         };
-        let (decoded, _ticket) = self.compute(decode).await;
+        let (decoded, _ticket) = self.blocking(decode).await;
         let decoded = decoded.map_err(|error| {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot store the result: {error}"))
         })?;

@@ -47,6 +47,12 @@ impl Ruler {
         metrics.extend([
             gauge("oteld.rules.groups", "Rule groups that this front evaluates.", owned.len()),
             gauge("oteld.rules.destinations", "Destinations of all tenants.", destinations),
+            Metric::gauge(
+                "oteld.rules.alert_memory",
+                "By",
+                "Size of the alerts of all tenants, which `rules.alert_bytes_max` limits.",
+                self.states.borrow().alert_bytes() as u64,
+            ),
             counter("oteld.rules.evaluations", "Evaluations of single rules.", evaluations),
             counter(
                 "oteld.rules.evaluation_failures",

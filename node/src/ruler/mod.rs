@@ -8,6 +8,7 @@
 mod catalog;
 mod states;
 mod replication;
+mod scheduler;
 mod runner;
 mod backend;
 mod samples;
@@ -27,7 +28,7 @@ use oteld_env::Env;
 use oteld_query::promql::Labels;
 use oteld_rules::notification::Ledger;
 use oteld_rules::{Alert, External, GroupState, RuleState};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +39,7 @@ pub(crate) use self::delivery::{Transport, kind_of, target_of};
 use self::metrics::Counters;
 use self::notify::Alertmanager;
 pub(crate) use self::notify::TENANT_LABEL;
+use self::scheduler::Scheduler;
 use self::states::StateTable;
 use crate::config::{Config, ConfigError, RulesConfig};
 use crate::derived::DataAccess;
@@ -62,7 +64,7 @@ pub struct Ruler {
     catalog_index: watch::Sender<u64>,
     ownership: Ownership,
     states: watch::Sender<StateTable>,
-    query_permits: Arc<Semaphore>,
+    scheduler: Scheduler,
     alertmanagers: Vec<Alertmanager>,
     ledgers: watch::Sender<LedgerTable>,
     ledger_path: PathBuf,
@@ -96,8 +98,11 @@ impl Ruler {
             catalog: watch::Sender::default(),
             catalog_index: watch::Sender::default(),
             ownership: Ownership::new(Work { subject: "rule groups", seed: 0, is_stateful: true }, local),
-            states: watch::Sender::new(StateTable::new(env.clock.now_unix_nanos())),
-            query_permits: Arc::new(Semaphore::new(rules.concurrency_max.min(Semaphore::MAX_PERMITS))),
+            states: watch::Sender::new(StateTable::new(
+                env.clock.now_unix_nanos(),
+                rules.alert_bytes_max as usize,
+            )),
+            scheduler: Scheduler::new(rules.concurrency_max, env.tasks.parallelism()),
             alertmanagers: Alertmanager::from_config(&env, rules)?,
             ledgers: watch::Sender::default(),
             ledger_path: config.node.data_dir.join("notifications"),

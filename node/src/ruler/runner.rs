@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use oteld_columnar::model::Tenant;
 use oteld_rules::{Evaluator, Group, GroupState, Schedule, incomplete_metrics};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -13,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::Ruler;
-use super::backend::TenantBackend;
+use super::backend::GroupBackend;
 use super::catalog::{Catalog, GroupId};
 use super::states::Snapshot;
 
@@ -76,7 +75,7 @@ struct GroupTask {
     ruler: Arc<Ruler>,
     id: GroupId,
     /// Set while this front is the one that evaluated the group last.
-    evaluator: Option<Evaluator<TenantBackend>>,
+    evaluator: Option<Evaluator<GroupBackend>>,
 }
 
 impl GroupTask {
@@ -134,7 +133,7 @@ impl GroupTask {
             return;
         }
         let evaluator = self.evaluator.get_or_insert_with(|| {
-            let backend = TenantBackend { ruler: ruler.clone(), tenant: Tenant::new(&id.tenant) };
+            let backend = GroupBackend::new(ruler.clone(), id.clone());
             Evaluator::new(backend, ruler.external.clone(), ruler.config.query_offset.as_millis() as i64)
         });
         let previous = previous.unwrap_or_default();

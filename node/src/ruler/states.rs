@@ -1,10 +1,11 @@
-//! A front's copy of the latest state of every rule group.
+//! A front's copy of the latest state of every rule group, and the memory that their alerts take.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_rules::GroupState;
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use super::catalog::{Catalog, GroupId};
 
@@ -41,11 +42,42 @@ pub(super) struct StateTable {
     pub incarnation: u64,
     sequence: u64,
     snapshots: BTreeMap<GroupId, Arc<Snapshot>>,
+    /// The size of each group's alerts, including what its running evaluation has added.
+    alert_bytes: BTreeMap<GroupId, usize>,
+    alert_bytes_max: usize,
+}
+
+#[derive(Debug, Error)]
+#[error(
+    "the alerts of the tenant would take {tenant_bytes} bytes, more than its share of `rules.alert_bytes_max`; aggregate \
+     their expressions, or shorten their annotations"
+)]
+pub(super) struct TooManyAlerts {
+    tenant_bytes: usize,
 }
 
 impl StateTable {
-    pub(super) fn new(incarnation: u64) -> Self {
-        StateTable { incarnation, sequence: 0, snapshots: BTreeMap::new() }
+    pub(super) fn new(incarnation: u64, alert_bytes_max: usize) -> Self {
+        let (snapshots, alert_bytes) = Default::default();
+        StateTable { incarnation, sequence: 0, snapshots, alert_bytes, alert_bytes_max }
+    }
+
+    /// Charges further alerts to a group until its next state is merged.
+    ///
+    /// A tenant may take as much as remains free, so one gets half of the limit, and some always remains for the next
+    /// (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+    pub(super) fn reserve(&mut self, id: &GroupId, bytes: usize) -> Result<(), TooManyAlerts> {
+        let of_tenant = self.alert_bytes.iter().filter(|(other, _)| other.tenant == id.tenant);
+        let tenant_bytes = bytes + of_tenant.map(|(_, bytes)| bytes).sum::<usize>();
+        if tenant_bytes > self.alert_bytes_max.saturating_sub(self.alert_bytes() + bytes) {
+            return Err(TooManyAlerts { tenant_bytes });
+        }
+        *self.alert_bytes.entry(id.clone()).or_default() += bytes;
+        Ok(())
+    }
+
+    pub(super) fn alert_bytes(&self) -> usize {
+        self.alert_bytes.values().sum()
     }
 
     pub(super) fn get(&self, id: &GroupId) -> Option<Arc<Snapshot>> {
@@ -53,7 +85,16 @@ impl StateTable {
     }
 
     /// Merges a snapshot with the known one. The later evaluation wins.
-    pub(super) fn merge(&mut self, mut snapshot: Snapshot, now_ms: i64) {
+    pub(super) fn merge(&mut self, snapshot: Snapshot, now_ms: i64) {
+        let id = snapshot.id.clone();
+        let is_own = snapshot.is_own;
+        if self.store(snapshot, now_ms) || is_own {
+            self.alert_bytes.insert(id.clone(), self.snapshots[&id].state.alert_bytes());
+        }
+    }
+
+    /// Returns whether the table has changed.
+    fn store(&mut self, mut snapshot: Snapshot, now_ms: i64) -> bool {
         if let Some(mut other) = self.get(&snapshot.id) {
             let rank = |of: &Snapshot| (of.is_plausible(now_ms), of.state.time_ms, of.is_own);
             if rank(&other) > rank(&snapshot) {
@@ -65,12 +106,13 @@ impl StateTable {
             // A duplicate must not count as a change, or two fronts would echo it forever.
             let known = &self.snapshots[&snapshot.id];
             if rank(known) == rank(&snapshot) && known.state.progress().eq(snapshot.state.progress()) {
-                return;
+                return false;
             }
         }
         self.sequence += 1;
         (snapshot.sequence, snapshot.stored_at_ms) = (self.sequence, now_ms);
         self.snapshots.insert(snapshot.id.clone(), Arc::new(snapshot));
+        true
     }
 
     /// Returns the snapshots that were stored after `sequence`, oldest first.
@@ -86,16 +128,50 @@ impl StateTable {
         self.snapshots.retain(|id, of| {
             catalog.groups.contains_key(id) || now_ms - of.stored_at_ms < ORPHAN_RETENTION_MS
         });
+        self.alert_bytes.retain(|id, _| self.snapshots.contains_key(id) || catalog.groups.contains_key(id));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        /// An operation reserves bytes for one of three groups of a tenant, or ends its evaluation without alerts.
+        #[test]
+        fn alerts_stay_within_the_limit_and_leave_space_for_others(
+            operations in prop::collection::vec((0..4_usize, 0..3_usize, prop::option::weighted(0.9, 1..3000_usize)), 0..100),
+        ) {
+            const LIMIT: usize = 10_000;
+            let mut table = StateTable::new(1, LIMIT);
+            let mut model = [[0; 3]; 4];
+            let id = |tenant: usize, group: usize| {
+                GroupId { tenant: tenant.to_string(), file: String::new(), group: group.to_string() }
+            };
+            for (tenant, group, bytes) in operations {
+                match bytes {
+                    Some(bytes) if table.reserve(&id(tenant, group), bytes).is_ok() => model[tenant][group] += bytes,
+                    Some(_) => {}
+                    None => {
+                        table.merge(Snapshot { id: id(tenant, group), is_own: true, ..Snapshot::default() }, 0);
+                        model[tenant][group] = 0;
+                    }
+                }
+                let by_tenant = model.map(|groups| groups.iter().sum::<usize>());
+                let total: usize = by_tenant.iter().sum();
+                let active = by_tenant.iter().filter(|bytes| **bytes > 0).count();
+                prop_assert_eq!(table.alert_bytes(), total);
+                prop_assert!(by_tenant.iter().all(|bytes| *bytes <= LIMIT / 2));
+                prop_assert!(LIMIT - total >= LIMIT >> active, "{:?}", by_tenant);
+            }
+        }
+    }
 
     #[test]
     fn the_latest_plausible_evaluation_wins() {
-        let mut table = StateTable::new(1);
+        let mut table = StateTable::new(1, 0);
         let mut merge = |time_ms, is_own| {
             table.merge(
                 Snapshot {

@@ -1,5 +1,6 @@
 //! Tests the changes that users make in the console: saved boards and alerting rules.
 
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -97,4 +98,57 @@ async fn traceql_rules_fire_and_pruning_keeps_the_alerts_of_users() {
 
     assert_eq!(call(&front, Method::DELETE, "alert-rules/a.yaml", Value::Null).await.0, 404);
     assert_eq!(call(&front, Method::DELETE, "alert-rules/Failures", Value::Null).await.0, 204);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_requests_cannot_exceed_the_limit_of_console_alerts() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
+    let save = async |number| {
+        let rule = json!({ "language": "promql", "expr": "up" });
+        call(&front, Method::PUT, &format!("alert-rules/{number}"), rule).await.0
+    };
+    let statuses = join_all((0..150).map(save)).await;
+    assert!(statuses.contains(&400), "{statuses:?}");
+    until("the rules are listed", async || {
+        let count = front.ask("/api/v1/rules", &[]).await?["data"]["groups"].as_array().unwrap().len();
+        if count == 100 { Ok(()) } else { Err(format!("{count} groups").into()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_and_large_alerts_of_one_tenant_stop_no_others() {
+    let dir = TempDir::new().unwrap();
+    let settings = ["rules.concurrency_max=1", "rules.alert_bytes_max=1MiB", "query.timeout=1h"];
+    let (_process, front) = single_node(&dir.path().join("data"), &settings).await;
+    let load = async |tenant: &str, rule: Value| {
+        let group = |name| json!({ "name": name, "interval": "1s", "rules": [rule] });
+        let file = json!({ "groups": Vec::from_iter(('a'..='h').map(group)) }).to_string();
+        let change = json!({ "tenant": tenant, "load": { "a.yaml": file } });
+        assert_eq!(call(&front, Method::POST, "admin/rules", change).await.0, 200);
+    };
+    let rules_of = async |tenant: &str| {
+        let request = front.http.get(format!("{}/api/v1/rules", front.query)).header("x-scope-orgid", tenant);
+        request.send().await.unwrap().text().await.unwrap()
+    };
+    let wait_for = async |tenant: &str, text: &str, count: usize| {
+        until(text, async || {
+            let found = rules_of(tenant).await.matches(text).count();
+            if found == count { Ok(()) } else { Err(format!("{found} times").into()) }
+        })
+        .await;
+    };
+
+    // Each alert takes 200 kB, so two fit into the tenant's half of the limit.
+    let annotations = json!({ "text": r#"{{ range 200 }}{{ printf "%1000d" 1 }}{{ end }}"# });
+    load("large", json!({ "alert": "Large", "expr": "vector(1)", "annotations": annotations })).await;
+    wait_for("large", "rules.alert_bytes_max", 6).await;
+
+    let slow = "max_over_time(quantile_over_time(0.5, vector(time())[2d:1s])[2d:1s])";
+    load("slow", json!({ "alert": "Slow", "expr": slow })).await;
+    load("bank", json!({ "alert": "Down", "expr": "vector(1)", "for": "3s" })).await;
+    // Once for each rule, and once for its alert.
+    wait_for("bank", r#""state":"firing""#, 16).await;
+    assert_eq!(rules_of("slow").await.matches(r#""health":"unknown""#).count(), 8);
 }

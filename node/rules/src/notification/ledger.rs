@@ -12,8 +12,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long an episode is kept after its end, and thus how long a destination may be unreachable.
 pub const RETENTION_MS: i64 = 24 * 3_600_000;
-/// Maximum number of ended episodes. Beyond it, those that ended first are dropped.
+/// Maximum number and size of the ended episodes. Beyond them, those that ended first are dropped.
 pub(super) const ENDED_MAX: usize = 5000;
+pub(super) const ENDED_BYTES_MAX: usize = 8 << 20;
 /// How long the health of a destination is kept after its latest attempt.
 const HEALTH_RETENTION_MS: i64 = 90 * RETENTION_MS;
 
@@ -109,9 +110,15 @@ impl Ledger {
         let ended = self.episodes.iter().filter_map(|(key, episode)| Some((episode.ended_at_ms?, *key)));
         let mut ended = Vec::from_iter(ended);
         ended.sort_unstable();
-        let expired = ended.partition_point(|(ended_ms, _)| *ended_ms < now_ms - RETENTION_MS);
-        for (_, key) in &ended[..expired.max(ended.len().saturating_sub(ENDED_MAX))] {
-            self.episodes.remove(key);
+        let mut bytes = 0;
+        for (newer, (ended_ms, key)) in ended.iter().rev().enumerate() {
+            let Episode { labels, annotations, .. } = &self.episodes[key];
+            // Only the text counts, so that all fronts drop the same episodes.
+            let texts = labels.iter().chain(annotations.iter());
+            bytes += texts.map(|(name, value)| name.len() + value.len()).sum::<usize>();
+            if *ended_ms < now_ms - RETENTION_MS || newer >= ENDED_MAX || bytes > ENDED_BYTES_MAX {
+                self.episodes.remove(key);
+            }
         }
         self.health.retain(|_, Health { delivered_at_ms, failure }| {
             let latest_ms = failure.as_ref().map(|(at_ms, _)| *at_ms).max(*delivered_at_ms);

@@ -6,7 +6,7 @@ use oteld_api::notifications::DeliveryOptions;
 use oteld_query::promql::Labels;
 use proptest::prelude::*;
 
-use super::ledger::ENDED_MAX;
+use super::ledger::{ENDED_BYTES_MAX, ENDED_MAX};
 use super::observe::OPEN_PER_NAME_MAX;
 use super::*;
 use crate::group::Rule;
@@ -191,6 +191,19 @@ fn the_ledger_is_bounded_and_warns_of_unannounced_alerts() {
     front.tick(&mut tenant, &[]);
     front.ledger.merge(&Ledger::default(), tenant.now_ms + RETENTION_MS + 1);
     assert!(front.ledger.episodes.is_empty());
+}
+
+#[test]
+fn large_alerts_leave_the_ledger_sooner() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    let annotations = Labels::from_iter([("summary", "x".repeat(ENDED_BYTES_MAX / 4))]);
+    for host in 0..20 {
+        tenant.now_ms += TICK_MS;
+        let current = [(labels(host), Alert::pending(annotations.clone(), 1.0, tenant.now_ms))].into();
+        tenant.state.advance(&tenant.rule, current, tenant.now_ms);
+        front.due(&tenant, Some(&tenant.state));
+    }
+    assert_eq!(front.ledger.episodes.len(), 1 + 3);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oteld_api::analysis::{Clues, Symptom};
 use oteld_columnar::model::Tenant;
+use oteld_env::Priority;
 use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
 use oteld_rules::notification::{Destination, Entry, Episode, Message, Stage};
@@ -20,6 +21,7 @@ use super::render::{Evidence, Linked, Notification, NotifiedAlert};
 use super::transport::DeliveryError;
 use crate::read::api::clues::{convert_symptom, find_clues};
 use crate::ruler::links::Links;
+use crate::ruler::scheduler::Queue;
 use crate::ruler::{Ruler, timestamp};
 
 /// A notification is late by at most this much because of its clues.
@@ -210,12 +212,13 @@ impl Ruler {
         let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
         let started = Instant::now();
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
-        let clues = match timeout(CLUES_TIMEOUT, self.query_permits.acquire()).await {
+        let queue = Queue { tenant: tenant.to_owned(), is_console: false };
+        let clues = match timeout(CLUES_TIMEOUT, self.scheduler.acquire(&queue)).await {
             Ok(_permit) => {
                 let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
                 let tenant = Tenant::new(tenant);
                 let search = Box::pin(find_clues(&self.data.read, &tenant, subject, window, time_left));
-                search.await.unwrap_or_else(|error| failed(error.message))
+                Priority::Query.scope(search).await.unwrap_or_else(|error| failed(error.message))
             }
             Err(_) => failed("the front is busy with the queries of rules".to_owned()),
         };

@@ -1,0 +1,52 @@
+//! Shares a front's capacity for rules among the tenants, so that the slow rules of one delay no others.
+
+use crate::quota::{FairQueue, Permit};
+
+/// The rules that wait in one queue.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Queue {
+    pub tenant: String,
+    /// Whether users created them in the console. Those of administrators have a queue of their own.
+    pub is_console: bool,
+}
+
+pub(super) struct Scheduler {
+    permits: FairQueue<Queue>,
+    /// The permits that the console rules of one tenant may hold.
+    console_permits_max: u64,
+}
+
+impl Scheduler {
+    pub(super) fn new(concurrency_max: usize, cores: usize) -> Self {
+        let console_permits_max = (cores.min(concurrency_max) / 2).max(1) as u64;
+        Scheduler { permits: FairQueue::new(concurrency_max), console_permits_max }
+    }
+
+    /// Waits for a permit to run a query or templates. Cancel-safe.
+    pub(super) async fn acquire(&self, queue: &Queue) -> Permit<Queue> {
+        self.permits.acquire(queue, if queue.is_console { self.console_permits_max } else { u64::MAX }).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn rules_that_never_finish_block_only_their_own_queue() {
+        let scheduler = Scheduler::new(8, 4);
+        let take_all = |tenant: &str, is_console| {
+            let queue = Queue { tenant: tenant.to_owned(), is_console };
+            Vec::from_iter((0..100).filter_map(|_| scheduler.acquire(&queue).now_or_never()))
+        };
+        let held = [
+            take_all("shop", true),
+            take_all("shop", false),
+            take_all("bank", true),
+            take_all("bank", false),
+        ];
+        assert_eq!(held.each_ref().map(Vec::len), [2, 6, 1, 1]);
+    }
+}
