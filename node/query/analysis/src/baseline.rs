@@ -15,6 +15,9 @@ pub const LAST_HOUR: Range<usize> = 0..4;
 /// between would multiply the cost for a healthy window.
 const PROBES: [usize; 6] = [0, 1, 2, 3, 7, 23];
 
+/// If an incident began within this many slices, the hour before it may have another one.
+const RELAPSE_SLICES_MAX: usize = 4;
+
 /// A change: its service, kind and subject.
 type Change = (String, EvidenceKind, String);
 
@@ -63,24 +66,49 @@ impl History {
             let earlier = self.combine(slice + 1..slice + LAST_HOUR.len())?;
             let has_begun = !changes(self.get(slice)?, &earlier, false).is_disjoint(&onset);
             let first = slice + usize::from(has_begun);
-            let hour = first..first + LAST_HOUR.len();
+            let mut hour = first..first + LAST_HOUR.len();
 
-            // One slice can be quiet by chance. An earlier baseline must also not hide what the last hour reveals.
-            let baseline = self.combine(hour.clone())?;
-            let found = anomalies(window, &baseline);
+            // One slice can be quiet by chance. But the hour can also have an earlier incident, which hides a relapse.
+            let mut found = anomalies(window, &self.combine(hour.clone())?);
+            if found.is_disjoint(&onset) && slice < RELAPSE_SLICES_MAX {
+                onset.retain(|(_, kind, _)| !kind.is_silence());
+                let is_affected = anomalies(window, self.get(hour.end)?).is_disjoint(&onset);
+                let first = hour.end + usize::from(is_affected);
+                hour = first..first + LAST_HOUR.len();
+                if hour.clone().any(|slice| self.get(slice).is_ok_and(Observation::is_empty)) {
+                    continue;
+                }
+                found = anomalies(window, &self.combine(hour.clone())?);
+            }
+
+            // A job shows by its earlier pause.
+            if onset.iter().any(|change| change.1.is_silence() && found.contains(change)) {
+                self.get(slice + PROBES[PROBES.len() - 1])?;
+            }
+
+            // An earlier baseline must not hide what the last hour reveals.
             let is_kept = |(service, ..): &Change| found.iter().any(|(other, ..)| other == service);
-            // An operation that has been silent for longer than it was observed may be a job that has finished.
-            let active_slices =
-                hour.clone().filter(|slice| self.get(*slice).is_ok_and(|of| !of.is_empty())).count();
-            let may_be_job = active_slices < slice.min(LAST_HOUR.len());
-            onset.retain(|change| {
-                found.contains(change) && !(may_be_job && change.1 == EvidenceKind::MissingRequests)
-            });
-            if !onset.is_empty() && recent.iter().all(is_kept) && self.has_lasted(onset, slice, &baseline)? {
+            onset.retain(|change| found.contains(change) && !self.may_be_finished_job(change, slice, &hour));
+            if !onset.is_empty()
+                && recent.iter().all(is_kept)
+                && self.has_lasted(onset, slice, &self.combine(hour.clone())?)?
+            {
                 return Ok(hour);
             }
         }
         Ok(LAST_HOUR)
+    }
+
+    /// Returns whether a change is the silence of something that was also silent before `hour`, or that has been silent for
+    /// longer than it was observed.
+    fn may_be_finished_job(&self, change: &Change, onset_slice: usize, hour: &Range<usize>) -> bool {
+        let (service, kind, subject) = change;
+        let observed =
+            |slices: Range<usize>| self.0.range(slices).map(|(_, of)| of).filter(|of| !of.is_empty());
+        let is_intermittent =
+            observed(hour.end..usize::MAX).any(|of| !of.has_activity(service, *kind, subject));
+        let is_brief = observed(hour.clone()).count() < onset_slice.min(LAST_HOUR.len());
+        (kind.is_silence() && is_intermittent) || (*kind == EvidenceKind::MissingRequests && is_brief)
     }
 
     /// Returns whether any of the `anomalies`, which began in `onset_slice` or in the slice after it, is in every later

@@ -101,9 +101,12 @@ pub(super) struct ChildStatistics {
     /// The spans that `parents` counts.
     #[serde(default)]
     pub timeline: Timeline,
-    /// The number of parents that failed together with such a child, and of those that waited for one to end.
+    /// The number of parents that failed together with such a child, and of those that succeeded although the last one failed.
     #[serde(default)]
     pub failed_parents: u64,
+    #[serde(default)]
+    pub tolerant_parents: u64,
+    /// The number of parents that waited for such a child to end.
     #[serde(default)]
     pub waiting_parents: u64,
 }
@@ -112,6 +115,11 @@ impl ChildStatistics {
     /// Returns whether a slow child makes most of these parents slow.
     pub(super) fn is_awaited(&self) -> bool {
         2 * self.waiting_parents > self.parents
+    }
+
+    /// Returns the share of the parents with a failed child that failed too. A successful retry is no failure.
+    pub(super) fn failure_propagation(&self) -> f64 {
+        self.failed_parents as f64 / (self.failed_parents + self.tolerant_parents).max(1) as f64
     }
 }
 
@@ -124,6 +132,7 @@ impl Merge for ChildStatistics {
         self.most_calls = self.most_calls.max(other.most_calls);
         self.timeline.add_all(&other.timeline);
         self.failed_parents += other.failed_parents;
+        self.tolerant_parents += other.tolerant_parents;
         self.waiting_parents += other.waiting_parents;
     }
 }
@@ -235,6 +244,9 @@ impl Collector {
             statistics.parents += 1;
             statistics.failed_parents +=
                 u64::from(parent.has_failed() && children().any(TimedSpan::has_failed));
+            let last = children().max_by_key(|child| child.start);
+            statistics.tolerant_parents +=
+                u64::from(!parent.has_failed() && last.is_some_and(TimedSpan::has_failed));
             statistics.waiting_parents += u64::from(children().any(|child| waits_for(parent, child)));
             statistics.most_calls = statistics.most_calls.max((group.len() as u64, trace.id));
             let call = Sample::event(enter_trace(last_trace, self.traces));

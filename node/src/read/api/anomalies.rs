@@ -9,7 +9,9 @@ use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::analysis::baseline::{History, LAST_HOUR};
-use oteld_query::analysis::diagnosis::{self, Evidence, EvidenceKind, Observation, RepeatedCalls, Suspect};
+use oteld_query::analysis::diagnosis::{
+    self, Evidence, EvidenceKind, Observation, PreviousDay, RepeatedCalls, Suspect,
+};
 use oteld_query::traceql::ShardSample;
 use tokio::time::Instant;
 
@@ -22,7 +24,6 @@ use crate::read::execute::merge;
 use crate::read::leaf_client::ReadState;
 
 pub(super) const DEFAULT_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
-const DAY_NANOS: u64 = 24 * HOUR_NANOS;
 /// The number of services, and of anomalies per service, whose spans are compared. Each comparison scans twice.
 const EXPLAINED_MAX: usize = 3;
 /// The number of changes that are reported for each service.
@@ -39,7 +40,7 @@ pub(super) struct Diagnosis {
     pub sample: Option<ShardSample>,
     /// The most likely cause first.
     pub suspects: Vec<Suspect>,
-    repeated_calls: Vec<RepeatedCalls>,
+    pub repeated_calls: Vec<RepeatedCalls>,
     /// Reasons why the observations may be partial.
     pub incomplete: Vec<String>,
     /// Keeps the observations charged.
@@ -86,8 +87,8 @@ impl Diagnosis {
         if !self.suspects.iter().any(Suspect::is_anomalous) {
             return;
         }
-        match self.rank_previous_day(context).await {
-            Ok(previous) => diagnosis::excuse_daily_changes(&mut self.suspects, &previous),
+        match self.excuse_by_previous_day(context).await {
+            Ok(suspects) => self.suspects = suspects,
             Err(error) => {
                 self.incomplete.push(format!("cannot tell whether the anomalies occur daily: {error}"))
             }
@@ -95,17 +96,17 @@ impl Diagnosis {
     }
 
     /// Fails if a shard is missing, because that would look like a change.
-    async fn rank_previous_day(&self, context: &Context) -> Result<Vec<Suspect>, QueryError> {
-        let a_day_earlier =
-            |time: &Range<u64>| time.start.saturating_sub(DAY_NANOS)..time.end.saturating_sub(DAY_NANOS);
-        let window =
-            observe(context, &a_day_earlier(&self.time_unix_nano), self.sample).await?.require_complete()?;
-        let baseline = observe(context, &a_day_earlier(&self.baseline.time_unix_nano), self.sample)
-            .await?
-            .require_complete()?;
+    async fn excuse_by_previous_day(&self, context: &Context) -> Result<Vec<Suspect>, QueryError> {
+        let read = async |time: Range<u64>| observe(context, &time, self.sample).await?.require_complete();
+        let [window, baseline, later] =
+            PreviousDay::times(&self.time_unix_nano, &self.baseline.time_unix_nano);
+        let found = [read(window).await?, read(baseline).await?, read(later).await?];
+        let mut suspects = self.suspects.clone();
         let compare = move || {
-            let _charged = (window.budget, baseline.budget);
-            diagnosis::rank_services(&window.value, &baseline.value, None)
+            let _budgets = found.each_ref().map(|of| of.budget.clone());
+            let [window, baseline, later] = found.map(|of| of.value);
+            PreviousDay { window, baseline, later }.excuse(&mut suspects);
+            suspects
         };
         Ok(merge(&context.state, compare).await)
     }

@@ -1,14 +1,18 @@
 //! Finds the few facts that explain a fault best, for notifications and for their endpoint.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use oteld_api::analysis::{self as api, ClueParameters, Clues, LogClue, TraceClue};
+use oteld_api::data::LogRecord;
 use oteld_columnar::model::{SpanRow, Tenant, service_name};
 use oteld_query::analysis::diagnosis::{
-    Cause, Evidence, EvidenceKind, SlowestRequest, Subject, Symptom, likely_cause, slowest_request,
+    Cause, Evidence, EvidenceKind, RepeatedCalls, SlowestRequest, Subject, Suspect, Symptom, likely_cause,
+    slowest_request,
 };
 use oteld_query::analysis::errors::{ErrorGroup, ErrorSource, ErrorsRequest};
+use oteld_query::analysis::mask::mask;
 use oteld_query::analysis::trace::with_margin;
 use oteld_query::analysis::{Operation, failure};
 use oteld_query::{QueryError, QueryErrorKind};
@@ -25,6 +29,8 @@ use crate::read::leaf_client::{QueryOutcome, ReadState};
 
 /// The length of a log line, and of a name or message in a cause.
 const TEXT_BYTES_MAX: usize = 300;
+/// The number of a trace's error logs among which one is chosen.
+const TRACE_LOGS_MAX: usize = 100;
 
 pub(super) async fn report(ApiRequest(context, parameters): ApiRequest<ClueParameters>) -> ApiResult {
     let ClueParameters { service, operation, symptom, start, end } = parameters;
@@ -119,6 +125,10 @@ struct Lead {
     /// The log to show if the trace has no error log, or if the cause is that log.
     log: Option<LogClue>,
     is_log: bool,
+    /// The service that would log the cause. For a peer, it is a caller.
+    logging_service: String,
+    /// The service and the pattern of the error logs that are as frequent as usual.
+    noise: BTreeSet<(String, String)>,
 }
 
 impl Lead {
@@ -129,22 +139,38 @@ impl Lead {
             return slowest_request(&diagnosis.window, subject).filter(|_| is_slow).map(Lead::of_request);
         };
 
-        // A log that is no more frequent than usual is noise.
+        let logging_service =
+            evidence.operations.first().map_or(&suspect.service, |operation| &operation.service);
         let is_log = evidence.kind == EvidenceKind::ErrorLogs;
-        let mut logs = suspect.evidence.iter().filter(|of| of.kind == EvidenceKind::ErrorLogs);
-        let signature = if is_log { Some(evidence) } else { logs.next() }.map(|of| &of.subject);
-        let mut groups = diagnosis.window.error_logs.groups.values();
-        let group =
-            groups.find(|group| group.service == suspect.service && Some(&group.signature) == signature);
+        let increases = increased_logs(diagnosis);
+        let is_chosen = |group: &&ErrorGroup| {
+            group.service == *logging_service && (!is_log || group.signature == evidence.subject)
+        };
         let is_estimate =
             diagnosis.sample.is_some() && evidence.kind.counts_spans() && evidence.observed > 0.0;
+        let mut change = format!("{}{}", if is_estimate { "about " } else { "" }, describe_change(evidence));
+        let is_new_repetition =
+            |calls: &&RepeatedCalls| calls.is_new && calls.parent.service == suspect.service;
+        if let Some(calls) = diagnosis
+            .repeated_calls
+            .iter()
+            .find(is_new_repetition)
+            .filter(|_| evidence.kind == EvidenceKind::RequestLatency)
+        {
+            change +=
+                &format!("; it now calls {} up to {} times", first_line(&calls.child.name), calls.calls_max);
+        }
+        let usual = diagnosis.baseline.observation.error_logs.groups.values();
+        let key = |group: &ErrorGroup| (group.service.clone(), group.pattern.clone());
         Some(Lead {
             service: suspect.service.clone(),
-            change: format!("{}{}", if is_estimate { "about " } else { "" }, describe_change(evidence)),
+            change,
             spans: SpanSelection::of(evidence),
             trace_id: evidence.example_trace_id,
-            log: group.map(latest_log),
+            log: increases.iter().copied().find(is_chosen).map(latest_log),
             is_log,
+            logging_service: logging_service.clone(),
+            noise: &BTreeSet::from_iter(usual.map(key)) - &increases.into_iter().map(key).collect(),
         })
     }
 
@@ -157,8 +183,23 @@ impl Lead {
             trace_id: Some(trace_id),
             log: None,
             is_log: false,
+            logging_service: operation.service.clone(),
+            noise: BTreeSet::new(),
         }
     }
+}
+
+/// Returns the groups of error logs that have become more frequent, in the order of the evidence.
+fn increased_logs(diagnosis: &Diagnosis) -> Vec<&ErrorGroup> {
+    let mut increases = Vec::new();
+    for Suspect { service, evidence, .. } in &diagnosis.suspects {
+        for logs in evidence.iter().filter(|of| of.kind == EvidenceKind::ErrorLogs) {
+            let groups = diagnosis.window.error_logs.groups.values();
+            increases
+                .extend(groups.filter(|group| group.service == *service && group.signature == logs.subject));
+        }
+    }
+    increases
 }
 
 fn error_logs(service: &str) -> LogFilter<'_> {
@@ -244,6 +285,8 @@ impl Search<'_> {
             trace_id: first.examples.first().map(|(_, trace_id)| *trace_id),
             log: of_logs.map(latest_log),
             is_log: of_spans.is_none(),
+            logging_service: service.to_owned(),
+            noise: BTreeSet::new(),
         })
     }
 
@@ -254,9 +297,9 @@ impl Search<'_> {
             trace_id: hex::encode(row.span.trace_id),
             is_failed: rows.iter().any(|row| failure::has_failed(&row.span)),
         });
-        let mut log = lead.log;
+        let mut log = lead.log.clone();
         if let Some(trace) = trace.as_ref().filter(|_| !lead.is_log) {
-            log = self.find_log(&lead.service, &trace.trace_id).await.or(log);
+            log = self.find_log(&lead, &trace.trace_id).await.or(log);
         }
 
         // The slowest query runs last.
@@ -290,17 +333,21 @@ impl Search<'_> {
             .collect()
     }
 
-    /// Returns an error log of a trace, preferably of `service`.
-    async fn find_log(&mut self, service: &str, trace_id: &str) -> Option<LogClue> {
-        let of_trace = LogFilter { trace_id: Some(trace_id), ..error_logs(service) };
-        for query in [of_trace.query(), LogFilter { service: None, ..of_trace }.query()] {
-            let search = newest(self.context, query.clone(), with_margin(&self.periods.window), 1, Ok);
-            let found = within(self.deadline, search).await;
-            if let Some(record) = self.accept("search the error logs", found)?.pop() {
-                return Some(LogClue { time: record.time, line: first_line(&record.body).to_owned(), query });
-            }
-        }
-        None
+    /// Returns the first error log of a trace that is not noise, preferably of the service of the cause. Later ones are
+    /// usually its consequences.
+    async fn find_log(&mut self, lead: &Lead, trace_id: &str) -> Option<LogClue> {
+        let query = LogFilter { trace_id: Some(trace_id), service: None, ..error_logs("") }.query();
+        let search =
+            newest(self.context, query.clone(), with_margin(&self.periods.window), TRACE_LOGS_MAX, Ok);
+        let found = within(self.deadline, search).await;
+        let is_news = |record: &LogRecord| {
+            let mut pattern = String::new();
+            mask(first_line(&record.body), &mut pattern);
+            !lead.noise.contains(&(record.service.clone(), pattern))
+        };
+        let news = self.accept("search the error logs", found)?.into_iter().rev().filter(is_news);
+        let record = news.min_by_key(|record| record.service != lead.logging_service)?;
+        Some(LogClue { time: record.time, line: first_line(&record.body).to_owned(), query })
     }
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use axum::body::Body;
 use http::Request;
-use oteld_api::analysis::{Anomalies, Clues, Errors, EvidenceKind};
+use oteld_api::analysis::{Anomalies, Clues, Errors, EvidenceKind, Suspect};
 use oteld_columnar::model::{AnyValue, LogRecord, LogRow, RequestId, Rows, Shard, Span, SpanRow, Tenant};
 use serde::de::DeserializeOwned;
 
@@ -134,10 +134,15 @@ async fn usual_and_past_failures_keep_the_last_hour() {
 }
 
 #[tokio::test]
-async fn failures_at_the_same_time_each_day_are_no_anomaly() {
-    for (previous, is_daily) in [(1440..1455, true), (1500..1515, false), (1440..1443, false)] {
-        let found: Anomalies = get(&[traffic("pay", 1600, &[0..15, previous])], "/api/v1/anomalies?").await;
-        assert_eq!((found.is_anomalous, found.services[0].evidence[0].is_daily), (!is_daily, is_daily));
+async fn silence_can_be_daily_but_failures_cannot() {
+    for (previous, is_daily) in [(1400..1450, true), (1500..1550, false)] {
+        let is_running = |age_seconds: &u64| *age_seconds >= 600 && !previous.contains(&(age_seconds / 60));
+        let job = (1..1600 * 60).step_by(10).filter(is_running).map(|age| request("job", age, false));
+        let rows = [Rows::Traces(job.collect()), traffic("pay", 1600, &[0..15, 1440..1455])];
+        let found: Anomalies = get(&rows, "/api/v1/anomalies?").await;
+        let verdict = |of: &Suspect| (of.service.clone(), of.evidence[0].is_anomaly, of.evidence[0].is_daily);
+        let expected = [("pay".to_owned(), true, false), ("job".to_owned(), !is_daily, is_daily)];
+        assert_eq!(Vec::from_iter(found.services.iter().map(verdict)), expected);
     }
 }
 
@@ -312,6 +317,20 @@ async fn cause_is_only_what_reaches_the_service() {
 }
 
 #[tokio::test]
+async fn failure_that_a_request_tolerates_is_not_its_cause() {
+    let rows = system(|is_bad, number| {
+        let is_fatal = is_bad && number.is_multiple_of(4);
+        let order = Hop::new("shop", "order", 50).failing(is_fatal);
+        let call = Hop { kind: 3, ..Hop::new("shop", "call ads", 10).failing(is_bad) };
+        vec![
+            vec![order, call, Hop::new("ads", "suggest", 9).failing(is_bad)],
+            vec![order, Hop::new("pay", "charge", 9).failing(is_fatal)],
+        ]
+    });
+    assert_eq!(cause(&rows, "symptom=errors").await, "pay: 15 failed spans of charge instead of 0");
+}
+
+#[tokio::test]
 async fn cause_explains_the_symptom_and_the_operation() {
     let rows = system(|is_bad, number| {
         let charge_ms = if is_bad && number.is_multiple_of(5) { 2000 } else { 20 };
@@ -339,8 +358,15 @@ async fn cause_explains_the_symptom_and_the_operation() {
 async fn log_clue_is_a_new_error_and_never_the_usual_noise() {
     let log = |age_seconds: u64, body: &str| {
         let time_unix_nano = (T0 - age_seconds) * SECOND;
-        let record =
-            LogRecord { time_unix_nano, severity_number: 17, body: body.into(), ..LogRecord::default() };
+        // The noise also occurs in the example trace.
+        let trace_id = if age_seconds == 5 { (1_u128 << 8).to_be_bytes() } else { [0; 16] };
+        let record = LogRecord {
+            time_unix_nano,
+            trace_id,
+            severity_number: 17,
+            body: body.into(),
+            ..LogRecord::default()
+        };
         LogRow { stream: stream("shop"), request: RequestId(1), ordinal: age_seconds as u32, record }
     };
     let spans = system(|is_bad, _| vec![vec![Hop::new("shop", "order", 50).failing(is_bad)]]);

@@ -28,6 +28,8 @@ const SILENCE_NANOS_MIN: u64 = 5 * MINUTE_NANOS;
 const ACTIVE_NANOS_MIN: u64 = 10 * MINUTE_NANOS;
 /// A silence must be significant even if the traffic has fallen to this share, as it does every evening.
 const TRAFFIC_SHARE_MIN: f64 = 0.5;
+/// A silence must be this many times as long as any pause in the baseline.
+const PAUSE_FACTOR: f64 = 3.0;
 /// The number of steps before a drop in traffic that show whether the traffic had already faded.
 const LEAD_IN_STEPS: usize = 5;
 /// An operation counts as renamed if new ones have this share of its expected spans.
@@ -229,6 +231,8 @@ impl<'a> SilenceTest<'a, '_> {
         }
         let mut usual = rates(baseline);
         usual.retain(|point| point.start_unix_nano >= self.first_activity);
+        let pauses = usual.split(|point| point.value > 0.0).rev().skip(1);
+        let pause_nanos = pauses.map(|pause| Count::sum(pause).exposure).fold(0.0, f64::max);
         let total = Count::sum(&usual);
         let rate = self.traffic * total.rate();
         let series = self.comparison.series(&rates);
@@ -238,6 +242,9 @@ impl<'a> SilenceTest<'a, '_> {
         let quarter = |index: usize| &usual[index * usual.len() / 4..(index + 1) * usual.len() / 4];
         let silence_start = series.iter().rposition(|point| point.value > 0.0).map_or(0, |last| last + 1);
         let lead_in = &series[onset.min(silence_start).saturating_sub(LEAD_IN_STEPS)..silence_start];
+        if Count::sum(&series[silence_start..]).exposure < PAUSE_FACTOR * pause_nanos {
+            return None;
+        }
         let parts = (0..4).map(quarter).chain([lead_in]);
         let lowest_rate = parts.map(|part| Count::sum(part).rate()).fold(f64::INFINITY, f64::min);
         let continuous = Count { events: lowest_rate * total.exposure, ..total };

@@ -6,8 +6,13 @@
 use std::collections::BTreeSet;
 
 use super::{Evidence, EvidenceKind, Observation, Suspect};
-use crate::operations::ChildStatistics;
+use crate::operations::{ChildStatistics, OperationProfile};
 use crate::trace::Operation;
+
+/// Failures pass to a parent if they fail it this often, and nearly as often as those of any other child. A failure that it
+/// tolerates coincides with some of its failures too.
+const PROPAGATION_MIN: f64 = 0.5;
+const RELATIVE_PROPAGATION_MIN: f64 = 0.8;
 
 /// What is known to be wrong, as when an alert fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,12 +52,14 @@ pub fn likely_cause<'a>(
     window: &Observation,
     subject: &Subject,
 ) -> Option<Cause<'a>> {
-    let failing = Reach::of(window, subject, |calls| calls.failed_parents > 0);
-    let awaited = Reach::of(window, subject, ChildStatistics::is_awaited);
+    let failing = Reach::of(window, subject, passes_failures);
+    let awaited = Reach::of(window, subject, |calls, _| calls.is_awaited());
     let is_related = |Cause { suspect, evidence }: Cause<'_>| {
+        let Some(service) = &subject.service else { return true };
+        let is_about_service =
+            evidence.operations.is_empty() || (subject.symptom, &subject.operation) == (None, &None);
         let reach = if evidence.kind.is_latency() { &awaited } else { &failing };
-        subject.service.as_ref().is_none_or(|own| evidence.operations.is_empty() && *own == suspect.service)
-            || reach.includes(suspect, evidence)
+        (is_about_service && *service == suspect.service) || reach.includes(suspect, evidence)
     };
 
     // Failed spans are better evidence of errors than logs, and their trace usually shows any slowness too.
@@ -89,18 +96,35 @@ pub struct SlowestRequest<'a> {
     pub trace_id: [u8; 16],
 }
 
-/// The operations of a subject, and those that affect them.
+fn passes_failures(calls: &ChildStatistics, of_parent: &[&ChildStatistics]) -> bool {
+    let greatest = of_parent.iter().map(|other| other.failure_propagation()).fold(0.0, f64::max);
+    calls.failure_propagation() >= PROPAGATION_MIN.max(RELATIVE_PROPAGATION_MIN * greatest)
+}
+
+/// The requests of a subject, and the operations that affect them.
 struct Reach<'a>(BTreeSet<&'a Operation>);
 
 impl<'a> Reach<'a> {
-    fn of(window: &'a Observation, subject: &Subject, affects_parent: fn(&ChildStatistics) -> bool) -> Self {
-        let operations = window.profile.spans.keys().map(|(operation, _)| operation);
-        let mut found = BTreeSet::from_iter(operations.filter(|operation| subject.includes(operation)));
+    /// `affects_parent` gets the statistics of a child, and those of all children of its parent.
+    fn of(
+        window: &'a Observation,
+        subject: &Subject,
+        affects_parent: fn(&ChildStatistics, &[&ChildStatistics]) -> bool,
+    ) -> Self {
+        let OperationProfile { spans, children, requests, .. } = &window.profile;
+        // Nodes of version 0.1.0 send no requests.
+        let is_origin = |operation: &&Operation| {
+            subject.includes(operation)
+                && (subject.operation.is_some() || requests.is_empty() || requests.contains_key(operation))
+        };
+        let mut found = BTreeSet::from_iter(spans.keys().map(|(operation, _)| operation).filter(is_origin));
         let mut pending = Vec::from_iter(found.iter().copied());
         while let Some(parent) = pending.pop() {
-            let from_parent = window.profile.children.range((parent.clone(), Operation::default())..);
-            for ((_, child), calls) in from_parent.take_while(|((other, _), _)| other == parent) {
-                if affects_parent(calls) && found.insert(child) {
+            let from_parent = children.range((parent.clone(), Operation::default())..);
+            let (keys, of_parent): (Vec<_>, Vec<_>) =
+                from_parent.take_while(|((other, _), _)| other == parent).unzip();
+            for ((_, child), calls) in keys.into_iter().zip(&of_parent) {
+                if affects_parent(calls, &of_parent) && found.insert(child) {
                     pending.push(child);
                 }
             }

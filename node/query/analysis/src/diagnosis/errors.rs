@@ -43,7 +43,7 @@ struct Increase {
     points: Vec<Point>,
     /// The number of errors that tend to occur together, in one trace or in one burst.
     cluster_size: f64,
-    /// The number of traces that have the errors, and of the spans that could have had them.
+    /// The number of traces that are known to have the errors, and of the spans that could have had them.
     traces: f64,
     spans: f64,
 }
@@ -263,7 +263,8 @@ pub(super) fn compare_logs<'a>(comparison: &Comparison<'a>, services: &mut Servi
                 usual,
                 points: points(window),
                 cluster_size: (now.events / traces).max(dispersion(&points(baseline))),
-                traces,
+                // One lost connection can log any number of lines.
+                traces: if group.examples.is_empty() { 0.0 } else { traces },
                 spans: window.observation.requests(&group.service),
             };
             let level = increase.anomalous_level(window_nanos, groups.len());

@@ -6,7 +6,7 @@ use super::observation::Period;
 use super::significance::{Count, Level, Point, surprise_min, surprise_of_durations, surprise_of_shares};
 use super::{
     BURST_TRACES_MIN, Comparison, Evidence, EvidenceKind, LASTING_NANOS_MIN, LASTING_STEPS_MIN, Name,
-    Services, growth,
+    Services, growth, repeated_calls,
 };
 use crate::operations::{Callee, OperationProfile, SpanStatistics};
 use crate::timeline::{Sample, Timeline, total};
@@ -20,6 +20,8 @@ const ANOMALOUS_TRACES_MIN: u64 = 3;
 /// The factor by which an anomaly is slower if it lasts, and if it need not last.
 const LASTING_SLOWDOWN_MIN: f64 = 3.0;
 const SLOWDOWN_MIN: f64 = 4.0;
+/// The same for a lasting slowdown of a request that has begun to repeat a call, which shows that its code has changed.
+const REPEATING_SLOWDOWN_MIN: f64 = 1.5;
 
 /// The durations of one operation in one period.
 #[derive(Clone, Copy)]
@@ -65,7 +67,8 @@ fn compare_self_times<'a>(
     for &(key @ (operation, callee), now, before) in &pairs {
         let durations = Durations::of_self_times(now);
         let usual = Durations::of_self_times(before);
-        let slowdown = find_slowdown(comparison, operation, durations, usual, pairs.len());
+        let slowdown =
+            find_slowdown(comparison, operation, durations, usual, LASTING_SLOWDOWN_MIN, pairs.len());
         let (kind, subject) = match callee {
             Some(callee) => (EvidenceKind::CallLatency, format!("{operation} -> {}", callee.name())),
             None => (EvidenceKind::LocalLatency, operation.name.clone()),
@@ -104,13 +107,23 @@ fn compare_requests<'a>(
     services: &mut Services<'a>,
 ) {
     let Comparison { window, baseline, .. } = comparison;
+    let mut repeating = SlowOperations::new(window.profile);
+    for calls in repeated_calls(window.observation, baseline.profile).iter().filter(|calls| calls.is_new) {
+        let (parent, _) = window.operations.get_key_value(&calls.parent).expect("a parent is a span");
+        repeating.insert(parent);
+    }
     let mut found = Vec::new();
     for (operation, now) in &window.profile.requests {
         let Some(before) = baseline.profile.requests.get(operation) else { continue };
         let usual = Durations::of(&before.durations);
         let comparisons = window.profile.requests.len();
+        let factor = if repeating.explained.contains(operation) {
+            REPEATING_SLOWDOWN_MIN
+        } else {
+            LASTING_SLOWDOWN_MIN
+        };
         let Some(slowdown) =
-            find_slowdown(comparison, operation, Durations::of(&now.durations), usual, comparisons)
+            find_slowdown(comparison, operation, Durations::of(&now.durations), usual, factor, comparisons)
         else {
             continue;
         };
@@ -141,13 +154,14 @@ fn find_slowdown(
     operation: &Operation,
     now: Durations<'_>,
     usual: Durations<'_>,
+    lasting_slowdown_min: f64,
     comparisons: usize,
 ) -> Option<Sample> {
     if usual.total.traces < ANOMALOUS_TRACES_MIN || !comparison.baseline.is_baseline_of(&operation.service) {
         return None;
     }
-    let typical = Slowness { mean_ms: Sample::geometric_mean_ms, usual };
-    let tail = Slowness { mean_ms: Sample::mean_ms, usual };
+    let typical = Slowness { mean_ms: Sample::geometric_mean_ms, usual, slowdown_min: lasting_slowdown_min };
+    let tail = Slowness { mean_ms: Sample::mean_ms, usual, slowdown_min: LASTING_SLOWDOWN_MIN };
     let window_end = comparison.window.observation.time().end;
 
     // Each candidate is paired with its surprise beyond the needed one. Trying every end of the window adds comparisons.
@@ -178,6 +192,7 @@ fn find_slowdown(
 struct Slowness<'a> {
     mean_ms: fn(&Sample) -> f64,
     usual: Durations<'a>,
+    slowdown_min: f64,
 }
 
 impl Slowness<'_> {
@@ -187,7 +202,7 @@ impl Slowness<'_> {
     }
 
     fn is_slow(&self, sample: &Sample) -> bool {
-        self.slowdown(sample) >= LASTING_SLOWDOWN_MIN
+        self.slowdown(sample) >= self.slowdown_min
     }
 
     fn slow_steps(&self, steps: &[(u64, Sample)]) -> Count {

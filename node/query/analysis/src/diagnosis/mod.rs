@@ -9,12 +9,14 @@ mod latency;
 mod errors;
 mod absence;
 mod cause;
+mod daily;
 #[cfg(test)]
 mod traffic_tests;
 
 use std::collections::BTreeMap;
 
 pub use self::cause::{Cause, SlowestRequest, Subject, Symptom, likely_cause, slowest_request};
+pub use self::daily::PreviousDay;
 pub use self::observation::Observation;
 use self::observation::Period;
 use self::significance::{Level, Point, greatest_run};
@@ -25,8 +27,6 @@ const MINUTE_NANOS: u64 = 60_000_000_000;
 /// A change by this binary logarithm is shown as evidence, and can be an anomaly.
 const EVIDENCE_SCORE_MIN: f64 = 0.5;
 const ANOMALY_SCORE_MIN: f64 = 2.0;
-/// A daily change becomes an anomaly if it is twice as large as on the previous day.
-const DAILY_SCORE_TOLERANCE: f64 = 1.0;
 /// A change that is confined to a few steps needs this many traces, because one pause affects all concurrent requests.
 const BURST_TRACES_MIN: u64 = 10;
 /// Added to the number of edges in their mean, so that several slow edges outweigh a single one.
@@ -60,6 +60,10 @@ pub enum EvidenceKind {
 impl EvidenceKind {
     pub(crate) fn is_latency(self) -> bool {
         matches!(self, Self::LocalLatency | Self::CallLatency | Self::RequestLatency)
+    }
+
+    pub(crate) fn is_silence(self) -> bool {
+        matches!(self, Self::MissingRequests | Self::MissingSpans)
     }
 
     /// Returns whether its values are numbers of spans, of which a sample has only a share.
@@ -244,23 +248,6 @@ pub fn rank_services(
         services.into_iter().map(suspect).filter(|of| !of.evidence.is_empty()).collect();
     sort(&mut suspects);
     suspects
-}
-
-/// Clears the anomalies that belong to a daily schedule, such as the end of a nightly job. `previous` are the suspects of
-/// the same window and baseline a day earlier.
-pub fn excuse_daily_changes(suspects: &mut [Suspect], previous: &[Suspect]) {
-    for Suspect { service, evidence, .. } in suspects.iter_mut() {
-        let of_service = previous.iter().filter(|other| other.service == *service);
-        let earlier = Vec::from_iter(of_service.flat_map(|other| &other.evidence));
-        for change in evidence.iter_mut().filter(|change| change.is_anomaly) {
-            change.is_daily = earlier.iter().any(|other| {
-                (other.kind, &other.subject) == (change.kind, &change.subject)
-                    && other.score >= change.score - DAILY_SCORE_TOLERANCE
-            });
-            change.is_anomaly = !change.is_daily;
-        }
-    }
-    sort(suspects);
 }
 
 fn sort(suspects: &mut [Suspect]) {

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use oteld_query_foundation::leaf::Merge;
 
-use super::MINUTE_NANOS;
 use super::significance::Point;
+use super::{EvidenceKind, MINUTE_NANOS};
 use crate::errors::ErrorGroups;
 use crate::operations::{OperationProfile, SpanStatistics};
 use crate::timeline::Timeline;
@@ -61,6 +61,13 @@ impl Observation {
     pub(super) fn requests(&self, service: &str) -> f64 {
         let of_service = self.profile.requests.iter().filter(|(operation, _)| operation.service == service);
         self.extrapolate(of_service.map(|(_, requests)| requests.durations.total().count as f64).sum())
+    }
+
+    /// Returns whether it has any of the spans whose absence is a silence of this `kind` and `subject`.
+    pub(crate) fn has_activity(&self, service: &str, kind: EvidenceKind, subject: &str) -> bool {
+        self.profile.spans.keys().any(|(operation, _)| {
+            operation.service == service && (kind == EvidenceKind::MissingSpans || operation.name == subject)
+        })
     }
 
     /// Returns the events of each step, with its duration as the exposure.

@@ -8,9 +8,7 @@ use oteld_columnar::model::{LogRow, Rows, Span, SpanRow, Stream};
 use oteld_env::Random;
 use oteld_query_testing::START;
 
-use super::{
-    Evidence, EvidenceKind, MINUTE_NANOS, Observation, Suspect, excuse_daily_changes, rank_services,
-};
+use super::{Evidence, EvidenceKind, MINUTE_NANOS, Observation, PreviousDay, Suspect, rank_services};
 use crate::baseline::{History, MissingSlice};
 use crate::errors::{self, ErrorSource, ErrorsRequest};
 use crate::operations::{self, OperationProfile, OperationsRequest};
@@ -193,7 +191,8 @@ fn diagnose(slices: &[Observation]) -> Vec<Suspect> {
     if let Some(previous) = earlier.len().checked_sub(DAY_SLICES).filter(|index| *index >= selected.end) {
         let mut baseline = Observation::default();
         selected.for_each(|slice| baseline.add(earlier[previous - 1 - slice].clone()));
-        excuse_daily_changes(&mut suspects, &rank_services(&earlier[previous], &baseline, None));
+        let [window, later] = [previous, previous + 2].map(|index| earlier[index].clone());
+        PreviousDay { window, baseline, later }.excuse(&mut suspects);
     }
     suspects.retain(Suspect::is_anomalous);
     suspects
@@ -267,9 +266,15 @@ fn night(minute: u64, _: &Random) -> Conditions {
     USUAL.with_traffic((1.0 - (minute % 360) as f64 / 120.0).max(0.02))
 }
 
+/// Calls the second endpoint in sessions of 3 to 12 minutes, with pauses of 3 to 15.
+fn sessions(minute: u64, _: &Random) -> Conditions {
+    let is_active = [0..12, 18..21, 24..33, 48..56].iter().any(|minutes| minutes.contains(&(minute % 67)));
+    Conditions { searches: if is_active { 20.0 } else { 0.0 }, ..USUAL.with_traffic(0.3) }
+}
+
 #[test]
 fn under_one_percent_of_healthy_windows_have_an_anomaly() {
-    let scenarios: [(&str, Scenario<'_>, u64); 10] = [
+    let scenarios: [(&str, Scenario<'_>, u64); 11] = [
         ("start-up", &start_up, 28),
         ("daily cycle", &daily_cycle, 96),
         ("deploys", &deploys, 60),
@@ -280,6 +285,7 @@ fn under_one_percent_of_healthy_windows_have_an_anomaly() {
         ("unsteady", &unsteady, 96),
         ("restarts", &restarts, 60),
         ("night", &night, 96),
+        ("sessions", &sessions, 60),
     ];
     let mut windows = 0;
     let mut reports = Vec::new();
@@ -316,6 +322,32 @@ fn daily_schedule_is_no_anomaly_unless_it_changes() {
 }
 
 #[test]
+fn nightly_job_may_end_earlier_or_later_than_on_the_previous_day() {
+    for end in [1940, 1960, 1969, 1980] {
+        let scenario = |minute: u64, _: &Random| {
+            let is_running = (400..520).contains(&minute) || (1840..end).contains(&minute);
+            Conditions { searches: if is_running { 15.0 } else { 0.0 }, ..USUAL.with_traffic(0.3) }
+        };
+        let slices = generate(1, 140, &scenario);
+        let reports = |ends: Range<usize>| ends.filter(|end| !diagnose(&slices[..*end]).is_empty()).count();
+        assert_eq!(reports(30..70), 1, "the first night");
+        assert_eq!(reports(125..140), 0, "{end}");
+    }
+}
+
+#[test]
+fn relapse_is_reported_although_the_last_hour_has_an_incident() {
+    for fault in [Conditions { work_ms: 200.0, ..USUAL }, Conditions { failure_share: 0.5, ..USUAL }] {
+        for (first, slices) in [(95..115, 10), (95..115, 11), (70..90, 10), (110..118, 12)] {
+            let scenario =
+                |minute, _: &Random| if first.contains(&minute) || minute >= 140 { fault } else { USUAL };
+            let suspects = diagnose(&generate(1, slices, &scenario));
+            assert_eq!(suspects.first().map(|of| &*of.service), Some("cart"), "{first:?}, slice {slices}");
+        }
+    }
+}
+
+#[test]
 fn faults_are_reported_with_their_service_and_start() {
     const SLICES: u64 = 12;
     let faults = [
@@ -323,6 +355,7 @@ fn faults_are_reported_with_their_service_and_start() {
         (Conditions { work_ms: 35.0, ..USUAL }, "cart", EvidenceKind::LocalLatency, 10),
         (Conditions { pause_share: 0.2, ..USUAL }, "cart", EvidenceKind::LocalLatency, 10),
         (Conditions { queries: 30, ..USUAL }, "cart", EvidenceKind::RequestLatency, 6),
+        (Conditions { queries: 6, ..USUAL }, "cart", EvidenceKind::RequestLatency, 10),
         (Conditions { failure_share: 0.7, ..USUAL }, "cart", EvidenceKind::Failures, 6),
         (Conditions { queries: 0, ..USUAL }, "cart", EvidenceKind::MissingCalls, 14),
         (Conditions { searches: 0.0, ..USUAL }, "web", EvidenceKind::MissingRequests, 12),
