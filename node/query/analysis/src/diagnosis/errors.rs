@@ -75,7 +75,12 @@ impl Increase {
         let run = &self.points[greatest_run(&self.points, Level::Above(level), 0)?];
         let raised = run.iter().filter(|point| point.value > level * point.exposure).count();
         let nanos = run[run.len() - 1].start_unix_nano - run[0].start_unix_nano;
-        (raised >= LASTING_STEPS_MIN && nanos >= LASTING_NANOS_MIN.min(window_nanos / 2)).then_some(run)
+        // A few error logs in a row are common, even in a short window.
+        let nanos_min = match self.exposure {
+            Exposure::Spans => LASTING_NANOS_MIN.min(window_nanos / 2),
+            Exposure::Activity => LASTING_NANOS_MIN,
+        };
+        (raised >= LASTING_STEPS_MIN && nanos >= nanos_min).then_some(run)
     }
 
     fn is_anomalous(&self, errors: Count, cluster_size: f64, comparisons: usize) -> bool {
