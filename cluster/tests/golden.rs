@@ -226,6 +226,7 @@ fn sampling_commands() -> [Command; 3] {
 
 fn policy_commands() -> [Command; 5] {
     let grant = Grant {
+        selectors: Vec::new(),
         name: "collector".into(),
         tenant: Some("shop".into()),
         scopes: Scope::ALL.into(),

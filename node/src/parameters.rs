@@ -138,17 +138,16 @@ pub(crate) fn is_form(headers: &HeaderMap) -> bool {
 pub(crate) mod tests {
     use axum::body::Body;
     use axum::extract::Query;
-    use oteld_columnar::model::Tenant;
 
     use super::*;
-    use crate::tenancy::RequestContext;
+    use crate::tenancy::{RequestContext, TenantView};
 
     pub(crate) const FORM: Option<&str> = Some(FORM_TYPE);
     pub(crate) const JSON: Option<&str> = Some("application/json");
 
     /// Builds a request of the default tenant.
     pub(crate) fn request(method: &str, uri: &str, content_type: Option<&str>, body: &str) -> Request {
-        let context = RequestContext::new(Ok(Tenant::default()), || true);
+        let context = RequestContext::new(Ok(TenantView::default()), || true);
         let mut builder = Request::builder().method(method).uri(uri).extension(context);
         if let Some(content_type) = content_type {
             builder = builder.header(CONTENT_TYPE, content_type);

@@ -18,7 +18,7 @@ use oteld_cluster::command::{Applied, Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::retention::size_floor;
 use oteld_cluster::state::{ClusterState, Feature, Limits, SizeExpiry};
-use oteld_columnar::model::{Tenant, Window};
+use oteld_columnar::model::Window;
 use oteld_query::usage::{TenantSizesRequest, WindowSizes, WindowSizesRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
@@ -34,6 +34,7 @@ use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
+use crate::tenancy::TenantView;
 
 /// The time between two checks of the size limits is a fifth of the notice, within these bounds.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ async fn cluster_usage(State(limits): State<SizeLimits>) -> Result<Json<ClusterU
     let report = limits.gatherer.gather().await;
     let now_unix_nano = limits.read.env.clock.now_unix_nanos();
     let request = TenantSizesRequest { replicas: report.state.replication_factor(), now_unix_nano };
-    let sizes = run_merged(&limits.read, &Tenant::default(), request).await?;
+    let sizes = run_merged(&limits.read, &TenantView::default(), request).await?;
     let mut tenants = Vec::from_iter(sizes.value.0.into_iter().map(|(tenant, of)| {
         let half = ByteSize(((of.size.bytes - of.rollup_bytes) / 2.0).max(1.0) as u64);
         TenantSize {
@@ -225,7 +226,7 @@ impl SizeLimits {
         let with_replicas = async |replicas| {
             let request = WindowSizesRequest { tenants: tenants.clone(), replicas, now_unix_nano };
             Ok::<_, QueryError>(
-                run_merged(&self.read, &Tenant::default(), request).await?.require_complete()?.value,
+                run_merged(&self.read, &TenantView::default(), request).await?.require_complete()?.value,
             )
         };
         let mut sizes = with_replicas(state.replication_factor()).await?;

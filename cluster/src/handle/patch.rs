@@ -204,6 +204,7 @@ mod tests {
         state.tenants.entry(name.clone()).or_default().floors.insert(Signal::Logs, number);
         state.sampling.entry(name.clone()).or_default().changed_unix_nano = number;
         let grant = Grant {
+            selectors: Vec::new(),
             name: name.clone(),
             tenant: None,
             scopes: [].into(),

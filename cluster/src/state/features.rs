@@ -37,6 +37,8 @@ pub enum Feature {
     BoardOptions,
     /// Enables the limits on the rule files of the console, which the previous release would not apply to a command.
     ConsoleRuleLimits,
+    /// Enables the selectors of tokens, and the restriction of leaf requests, which the previous release would ignore.
+    Restrictions,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -56,7 +58,8 @@ impl Feature {
             | Feature::Estimates
             | Feature::Notifications
             | Feature::BoardOptions
-            | Feature::ConsoleRuleLimits => 2,
+            | Feature::ConsoleRuleLimits
+            | Feature::Restrictions => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -86,6 +89,11 @@ impl ClusterState {
                 if expect.partial_response.is_some() || policy.partial_response.is_some() =>
             {
                 Feature::PartialResponseSetting
+            }
+            Command::AddToken { token, .. } | Command::RestoreToken { token, .. }
+                if !token.grant.selectors.is_empty() =>
+            {
+                Feature::Restrictions
             }
             Command::SetAlertingItem { .. } => Feature::Notifications,
             Command::SetTestMarker => Feature::TestMarker,

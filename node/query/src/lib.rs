@@ -53,6 +53,7 @@ pub mod export;
 pub mod usage;
 pub mod result_cache;
 mod dispatch;
+mod restriction;
 
 pub use dispatch::{LeafCaches, LeafReply, LeafRequest, Partitioning, Request, leaf};
 pub use oteld_analysis as analysis;
@@ -64,3 +65,4 @@ pub use oteld_query_foundation::{
     versions,
 };
 pub use oteld_traceql as traceql;
+pub use restriction::Restriction;

@@ -13,6 +13,7 @@ use oteld_api::admin::access::{
 };
 use oteld_cluster::command::Command;
 use oteld_cluster::state::ClusterState;
+use oteld_query::{Limits, Restriction};
 use oteld_types::policy::{Grant, HashKey, Token, TokenId};
 
 use super::gather::Gatherer;
@@ -37,18 +38,21 @@ async fn create_token(
     State(gatherer): State<Gatherer>,
     request: Result<Json<CreateToken>, JsonRejection>,
 ) -> Result<(Extension<AuditDetail>, Json<NewToken>), AdminError> {
-    let CreateToken { name, tenant, all_tenants, scopes, lifetime_seconds } = request?.0;
+    let CreateToken { name, tenant, all_tenants, scopes, selectors, lifetime_seconds } = request?.0;
     let is_cluster_wide = tenant.is_none() && !scopes.iter().any(|scope| scope.is_per_tenant());
     let tenant = select_tenant(tenant, all_tenants || is_cluster_wide)?;
     let created_unix_seconds = gatherer.env.clock.now_unix_nanos() / 1_000_000_000;
     let expires_unix_seconds =
         lifetime_seconds.map(|seconds| created_unix_seconds + u64::from(seconds.get()));
-    let grant = Grant { name, tenant, scopes, created_unix_seconds, expires_unix_seconds };
+    let grant = Grant { name, tenant, scopes, selectors, created_unix_seconds, expires_unix_seconds };
     grant.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let restriction = Restriction::default().and_any_of(grant.selectors.clone());
+    let checked = gatherer.env.tasks.blocking(move || restriction.check(&Limits::default())).await;
+    checked.map_err(|error| AdminError::Invalid(error.message))?;
     let add_token = |state: &ClusterState| {
         let random = [(); 2].map(|()| gatherer.env.random.next_u128());
         let (id, secret) = state.policies.tokens.next(state.cluster.unwrap_or_default().0, random);
-        let token = Box::new(Token { hash: secret.hash(), grant: grant.clone() });
+        let token = Box::new(Token::new(&secret, grant.clone()));
         Ok((Command::AddToken { id, token }, (id, secret)))
     };
     let (id, token) = gatherer.update(add_token).await?;

@@ -21,6 +21,7 @@ pub(super) async fn list(
     ApiRequest(context, parameters): ApiRequest<HistoryParameters>,
 ) -> ApiResult {
     let HistoryParameters { selector, start, end, limit } = &parameters;
+    let tenant = context.tenant.unrestricted()?;
     let limit = context.limit(*limit, 100)?;
     let selector = AlertSelector::parse(selector.as_deref().unwrap_or(""))?;
     let range = context.named_range(["start", "end"], [start, end], 24 * HOUR_NANOS, None)?;
@@ -31,7 +32,7 @@ pub(super) async fn list(
     let for_states = samples(&context, for_states, start_ms..=end_ms).await?;
     let episodes = context.state.env.tasks.blocking(move || past_episodes(&alerts, &for_states)).await;
 
-    let active = ruler.active_alerts(&context.tenant.0).into_iter();
+    let active = ruler.active_alerts(&tenant.0).into_iter();
     let firing = active.filter(|(_, alert)| alert.state() == AlertState::Firing);
     let firing = BTreeSet::from_iter(firing.map(|(labels, alert)| (labels, alert.active_at_ms / 1000)));
     let episode = |of: &PastEpisode| AlertEpisode {

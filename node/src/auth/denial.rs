@@ -22,6 +22,8 @@ pub(super) enum Denial {
     NoTenant,
     AmbiguousTenant,
     OtherTenant,
+    NoSelector,
+    Restricted,
     CrossOrigin,
 }
 
@@ -51,7 +53,9 @@ impl Denial {
             // Exporters drop their data after a 401, but these credentials may be valid.
             Token(TokenError::TooNew) | KeysUnavailable => StatusCode::SERVICE_UNAVAILABLE,
             Missing | Malformed | Token(_) | Jwt(_) | UnknownKey => StatusCode::UNAUTHORIZED,
-            Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | CrossOrigin => StatusCode::FORBIDDEN,
+            Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | NoSelector | Restricted | CrossOrigin => {
+                StatusCode::FORBIDDEN
+            }
         }
     }
 
@@ -86,6 +90,8 @@ impl fmt::Display for Denial {
             Denial::NoTenant => "permission denied: the JWT has no valid tenant in the claim that `oidc.tenant_claim` names",
             Denial::AmbiguousTenant => "the credentials have several tenants: select one with X-Scope-OrgID",
             Denial::OtherTenant => "permission denied: the credentials are not valid for the requested tenant (X-Scope-OrgID)",
+            Denial::NoSelector => "permission denied: the JWT has no selector in the claim that `oidc.selector_claim` names; `{}` permits all rows",
+            Denial::Restricted => "permission denied: credentials with a selector can only query",
             Denial::CrossOrigin => "permission denied: pages of other origins cannot call the admin API",
         })
     }

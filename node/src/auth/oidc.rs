@@ -26,6 +26,8 @@ use crate::tls::{error_chain, http_client};
 
 /// Distinguishes oteld's scopes from a provider's generic roles, such as `admin`.
 const SCOPE_PREFIX: &str = "oteld:";
+/// The selector that restricts nothing.
+const ALL_ROWS: &str = "{}";
 
 /// A withdrawn key is accepted for up to this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -236,10 +238,15 @@ fn principal(config: &OidcConfig, claims: &Value) -> Principal {
     let names = strings(claims, &config.tenant_claim).filter(|name| !name.is_empty());
     let tenants: Vec<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();
     let tenants = Some(tenants).filter(|_| !scopes.contains(&Scope::Admin));
+    let selectors = Vec::from_iter(strings(claims, &config.selector_claim).map(str::to_owned));
+    let is_unrestricted = config.selector_claim.is_empty()
+        || selectors == [ALL_ROWS]
+        || (selectors.is_empty() && scopes.contains(&Scope::Admin));
     Principal {
         name: format!("jwt {}", claims["sub"].as_str().unwrap_or("without a subject")),
         scopes,
         tenants,
+        selectors: (!is_unrestricted).then_some(selectors),
     }
 }
 

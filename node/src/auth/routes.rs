@@ -15,7 +15,7 @@ use tower_http::cors::CorsLayer;
 use super::audit::AuditRecord;
 use super::{Authenticator, Denial, credentials, origin};
 use crate::cluster_view::ClusterView;
-use crate::tenancy::{RequestContext, parse_tenant, requested_tenant};
+use crate::tenancy::{RequestContext, TenantView, parse_tenant, requested_tenant};
 
 /// The routes of one client listener.
 #[derive(Clone)]
@@ -74,8 +74,8 @@ async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) ->
     let mut record =
         AuditRecord { client: head.extensions.get::<SocketAddr>().copied(), ..AuditRecord::default() };
     let verdict = guard.authorize(&mut head, &mut record.principal).await;
-    if let Some(Ok(tenant)) = head.extensions.get().map(RequestContext::tenant) {
-        record.tenant = tenant.0.to_string();
+    if let Some(Ok(view)) = head.extensions.get().map(RequestContext::view) {
+        record.tenant = view.name().to_owned();
     }
     let request = Request::from_parts(head, body);
     let audit = &guard.auth.audit;
@@ -120,6 +120,7 @@ impl Guard {
             None if secret.is_some() || !principal.scopes.is_empty() => {}
             _ => return Err(Denial::Missing),
         }
+        let restriction = scope.map(|scope| principal.restriction(scope)).transpose()?.unwrap_or_default();
         if auth.is_enabled && secret.is_none() {
             auth.audit.count_anonymous();
         }
@@ -133,9 +134,13 @@ impl Guard {
                 Ok(requested) => Ok(principal.select_tenant(requested)?),
                 Err(invalid) => Err(invalid),
             };
+            let mut view = tenant.map(|tenant| TenantView::new(tenant, restriction));
+            if matches!(scope, Some(Scope::Read | Scope::Edit)) {
+                view = view.and_then(|view| view.with_label_policy(&head.headers));
+            }
             let guard = self.clone();
             let is_authorized = move || guard.auth.verify(&guard.view, secret.as_ref()).is_ok();
-            head.extensions.insert(RequestContext::new(tenant, is_authorized));
+            head.extensions.insert(RequestContext::new(view, is_authorized));
         }
         Ok(())
     }

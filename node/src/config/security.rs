@@ -66,6 +66,8 @@ pub struct OidcConfig {
     pub tenant_claim: String,
     /// The claim with scopes such as `oteld:read`.
     pub scope_claim: String,
+    /// The claim with a selector or a list of selectors. If it is set, a JWT needs it in order to read.
+    pub selector_claim: String,
     /// The scopes of a JWT that names none.
     pub default_scopes: Vec<Scope>,
     /// The client with which users sign in to the console. Its ID tokens are accepted too.
@@ -110,6 +112,7 @@ impl Default for OidcConfig {
             ca_file: String::new(),
             tenant_claim: "tenant".into(),
             scope_claim: "scope".into(),
+            selector_claim: String::new(),
             default_scopes: Vec::new(),
             client_id: String::new(),
             client_secret_file: String::new(),

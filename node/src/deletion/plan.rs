@@ -24,6 +24,7 @@ use super::refusal::Refusal;
 use crate::admin::access::check_tenant;
 use crate::admin::topology::AdminError;
 use crate::read::execute::run_merged;
+use crate::tenancy::TenantView;
 
 /// 2000-01-01T00:00:00Z. A recent time in a coarser unit, or a date written as a number, is read as a time before this one.
 const PLAUSIBLE_UNIX_NANO_MIN: u64 = 946_684_800_000_000_000;
@@ -173,7 +174,7 @@ impl Deletions {
     /// Runs a request on the tenant of a plan. Fails unless all shards respond.
     async fn scan<R: Request<Reply: Merge>>(&self, plan: &Plan, request: R) -> Result<R::Reply, AdminError> {
         let tenant = Tenant::new(&plan.deletion.tenant);
-        Ok(run_merged(&self.read, &tenant, request).await?.require_complete()?.value)
+        Ok(run_merged(&self.read, &TenantView::whole(tenant), request).await?.require_complete()?.value)
     }
 }
 

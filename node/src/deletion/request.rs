@@ -7,8 +7,8 @@ use axum::http::HeaderMap;
 use super::refusal::Refusal;
 use crate::admin::topology::AdminError;
 use crate::parameters::{Dialect, ParameterList, is_form};
-use crate::read::restrictions::check_headers;
-use crate::tenancy::{TENANT_HEADER, requested_tenant};
+use crate::read::restrictions::{RestrictionError, check_headers};
+use crate::tenancy::{LABEL_POLICY_HEADER, TENANT_HEADER, requested_tenant};
 
 /// The first time in Unix seconds that has eleven digits.
 const UNIX_SECONDS_LIMIT: f64 = 1e10;
@@ -25,6 +25,9 @@ pub(super) fn tenant(headers: &HeaderMap, in_body: Option<&str>) -> Result<Strin
         (None, None) if headers.contains_key(TENANT_HEADER) => return Err(Refusal::EmptyTenant.into()),
         (None, in_header) => in_header.unwrap_or_default().0.to_string(),
     };
+    if headers.contains_key(LABEL_POLICY_HEADER) {
+        return Err(AdminError::Invalid(RestrictionError::Header(LABEL_POLICY_HEADER).to_string()));
+    }
     check_headers(headers, Some(&tenant)).map_err(|error| AdminError::Invalid(error.to_string()))?;
     Ok(tenant)
 }

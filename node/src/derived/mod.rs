@@ -21,6 +21,7 @@ use self::schedule::TenantListing;
 use crate::cluster_view::ClusterView;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
+use crate::tenancy::TenantView;
 use crate::write::deleted::{Written, remove_deleted};
 use crate::write::{Ingest, WriteRequest};
 
@@ -44,7 +45,7 @@ impl DataAccess {
     where
         R: Request<Reply: Merge>,
     {
-        Ok(run_merged(&self.read, tenant, request).await?.value)
+        Ok(run_merged(&self.read, &TenantView::whole(tenant.clone()), request).await?.value)
     }
 
     /// Lists the tenants that have rows of a signal.

@@ -22,6 +22,7 @@ use super::{DataAccess, splits};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
+use crate::tenancy::TenantView;
 
 /// The time, in rounds, after which a day is built although it still receives points.
 const UNFLUSHED_ROUNDS: u32 = 60;
@@ -135,7 +136,7 @@ impl PeriodicJob for RollupWriter {
         let losses = self.view.state().losses.len();
         let first_unfinished = Day::first_unfinished(listing.listed_unix_nano);
         let turns = progress.round(listing, ROUND_BUDGET, |name| {
-            let policy = self.data.read.leaf_client.rollup_policy(&Tenant::new(name));
+            let policy = self.data.read.leaf_client.rollup_policy(&TenantView::whole(Tenant::new(name)));
             Conditions {
                 share_version,
                 losses,
@@ -165,7 +166,7 @@ impl RollupWriter {
         let mut outcome = Ok(());
         let mut attempted = BTreeSet::new();
         while Instant::now() < deadline {
-            let policy = self.data.read.leaf_client.rollup_policy(tenant);
+            let policy = self.data.read.leaf_client.rollup_policy(&TenantView::whole(tenant.clone()));
             if policy.tiers.is_empty() {
                 return Ok(true);
             }

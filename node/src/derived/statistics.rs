@@ -35,6 +35,7 @@ use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute::statistics::compute;
+use crate::tenancy::TenantView;
 
 /// A minute is aggregated once it ended this long ago. SDKs export spans within 5 s by default.
 const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
@@ -414,7 +415,8 @@ impl StatisticsWriter {
         let with_internal_roots = self.view.state().supports(Feature::InternalRootStatistics);
         let request =
             ComputeRequest { signal, minutes, by_minute: true, names: names.clone(), with_internal_roots };
-        let aggregates = compute(&self.data.read, tenant, request.clone()).await?.value;
+        let view = TenantView::whole(tenant.clone());
+        let aggregates = compute(&self.data.read, &view, request.clone()).await?.value;
         if aggregates.fit(&names) {
             return Ok(aggregates);
         }
@@ -423,7 +425,7 @@ impl StatisticsWriter {
         // A limit is reached in these minutes, so all scans must be told which names get the remaining room.
         self.data.query(tenant, FirstNamesRequest(request.clone())).await?.admit(&mut names);
         let request = ComputeRequest { names: names.frozen(), ..request };
-        let aggregates = compute(&self.data.read, tenant, request).await?.value;
+        let aggregates = compute(&self.data.read, &view, request).await?.value;
         if !aggregates.fit(&names) {
             let message =
                 format!("late rows of tenant {} arrived while its names were being selected", tenant.0);

@@ -31,6 +31,7 @@ async fn report(
     ApiRequest(context, parameters): ApiRequest<DoctorParameters>,
 ) -> ApiResult {
     let DoctorParameters { service, start, end } = &parameters;
+    let tenant = context.tenant.unrestricted()?;
     let shown = context.named_range(["start", "end"], [start, end], DEFAULT_RANGE_NANOS, None)?;
     let time = shown.start..if end.is_some() { shown.end } else { u64::MAX };
     let request = DoctorRequest { time_unix_nano: time.clone(), now_unix_nano: context.now_unix_nano };
@@ -44,7 +45,7 @@ async fn report(
         );
     }
 
-    let status = tenants.tenants.remove(&*context.tenant.0).unwrap_or_default();
+    let status = tenants.tenants.remove(&*tenant.0).unwrap_or_default();
     let mut findings = rejections(status, &time, &examination.sdks);
     findings.extend(faults(&examination));
     let is_selected = |name: &String| service.as_ref().is_none_or(|only| only == name);

@@ -13,7 +13,7 @@ use oteld_cluster::state::Feature;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Item, tenant_of};
+use super::Item;
 use crate::admin::gather::Gatherer;
 use crate::admin::topology::AdminError;
 use crate::tenancy::RequestContext;
@@ -25,7 +25,9 @@ pub(super) async fn list(
     State(gatherer): State<Gatherer>,
     Extension(context): Extension<RequestContext>,
 ) -> Result<Json<SavedItems>, AdminError> {
-    let tenant = tenant_of(&context)?;
+    // Boards have queries but no telemetry, so a restricted caller may use them.
+    let view = context.view().map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let tenant = view.name().to_owned();
     let (state, mut warnings) = match timeout(LATEST_TIMEOUT, gatherer.latest_state()).await {
         Ok(Ok(state)) => (state, Vec::new()),
         _ => (

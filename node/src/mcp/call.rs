@@ -77,7 +77,7 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn new(backend: Backend, head: &Parts) -> Result<Self, ApiFailure> {
         let caller = RequestContext::of(&head.extensions).clone();
-        let tenant = caller.tenant().map_err(|error| error.to_string())?;
+        let tenant = caller.view().map_err(|error| error.to_string())?;
         let mut headers = head.headers.clone();
         for name in [
             ACCEPT.as_str(),
@@ -92,6 +92,11 @@ impl Call {
         let context = Context { now_unix_nano: state.env.clock.now_unix_nanos(), state, tenant };
         let (bounds, range, warnings, report) = Default::default();
         Ok(Call { backend, caller, headers, context, bounds, range, warnings, report })
+    }
+
+    /// Returns whether a selector restricts the caller, so that the endpoints about the whole tenant would refuse it.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.context.tenant.unrestricted().is_err()
     }
 
     pub(super) fn limits(&self) -> &Arc<Limits> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::Tenant;
+use oteld_columnar::model::Signal;
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
@@ -18,6 +18,7 @@ use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use tokio::time::{Instant, timeout_at};
 
 use crate::read::metric_reads::MetricReads;
+use crate::tenancy::TenantView;
 
 /// The replies of all storage nodes to one request, as they were transported.
 pub type LeafResponses = QueryOutcome<Vec<LeafReply>>;
@@ -106,20 +107,20 @@ impl QueryDeadline {
     }
 }
 
-/// Runs the storage-side part of a query on all shards. Production fans out to the cluster; tests use
+/// Runs the storage-side part of a query on all shards, for the rows of a view. Production fans out to the cluster; tests use
 /// in-memory rows. Dropping the future cancels the work on all nodes.
 #[async_trait]
 pub trait LeafClient: Send + Sync {
     async fn query(
         &self,
-        tenant: &Tenant,
+        tenant: &TenantView,
         request: LeafRequest,
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError>;
 
     /// Creates a budget in the tenant's share of the front's memory pool. A query that reads no rows needs one too.
     /// The default is for tests and has no limit.
-    fn budget(&self, _tenant: &Tenant) -> Arc<ScanBudget> {
+    fn budget(&self, _tenant: &TenantView) -> Arc<ScanBudget> {
         Arc::default()
     }
 
@@ -135,12 +136,17 @@ pub trait LeafClient: Send + Sync {
     }
 
     /// Returns the retention period of a tenant's raw metrics; 0 if they are kept forever.
-    fn metrics_retention_seconds(&self, _tenant: &Tenant) -> u64 {
+    fn metrics_retention_seconds(&self, _tenant: &TenantView) -> u64 {
+        0
+    }
+
+    /// Returns the event time in Unix nanoseconds before which a tenant's rows have expired or were tail sampled.
+    fn floor_unix_nano(&self, _tenant: &TenantView, _signal: Signal) -> u64 {
         0
     }
 
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
-    fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
+    fn rollup_policy(&self, _tenant: &TenantView) -> RollupPolicy {
         RollupPolicy::default()
     }
 

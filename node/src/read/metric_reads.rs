@@ -55,7 +55,7 @@ impl MetricReads {
         MetricReads { view, pending: Mutex::default() }
     }
 
-    pub(crate) fn record(&self, Tenant(tenant): &Tenant, keys: impl Iterator<Item = String>) {
+    pub(crate) fn record(&self, tenant: &str, keys: impl Iterator<Item = String>) {
         let state = self.view.state();
         keys.filter(|key| !state.was_read_today(tenant, key))
             .for_each(|key| self.pending.lock().add(tenant, key));

@@ -50,8 +50,8 @@ pub(super) async fn require_opt_in(
         Ok(Some(choice)) => choice,
         // The handler rejects an invalid tenant.
         Ok(None) => {
-            let tenant = RequestContext::of(&head.extensions).tenant();
-            tenant.is_ok_and(|tenant| tenants.allows_partial_response(&tenant.0))
+            let tenant = RequestContext::of(&head.extensions).view();
+            tenant.is_ok_and(|tenant| tenants.allows_partial_response(tenant.name()))
         }
         Err(error) => return reject(refused, StatusCode::BAD_REQUEST, &error.to_string()).await,
     };

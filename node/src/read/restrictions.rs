@@ -17,15 +17,15 @@ use tokio::time::timeout;
 
 use crate::parameters::{ParameterList, is_form};
 use crate::rejection::reject;
-use crate::tenancy::RequestContext;
+use crate::tenancy::{RequestContext, TenantView};
 
 /// A client that stalls while it sends a form must not keep its query permit.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Same as the limit of the handlers' form extractor.
 const FORM_BYTES_MAX: usize = 2 << 20;
 
-/// The label policies of Grafana's enterprise servers, Loki's limits per request, and Mimir's selection of stores.
-const HEADERS: [&str; 3] = ["X-Prom-Label-Policy", "X-Loki-Query-Limits", "X-Filter-Queryables"];
+/// Loki's limits per request, and Mimir's selection of stores.
+const HEADERS: [&str; 2] = ["X-Loki-Query-Limits", "X-Filter-Queryables"];
 
 /// The tenant headers of Thanos and Jaeger. They are accepted if they name the request's tenant.
 const TENANT_HEADERS: [&str; 2] = ["Thanos-Tenant", "X-Tenant"];
@@ -107,8 +107,8 @@ pub(crate) async fn reject_unsupported(request: Request, next: Next) -> Response
 
 fn check(head: &Parts, form: &[u8]) -> Result<(), RestrictionError> {
     // The handler reports an invalid tenant.
-    let tenant = RequestContext::of(&head.extensions).tenant().ok();
-    check_headers(&head.headers, tenant.as_ref().map(|tenant| &*tenant.0))?;
+    let tenant = RequestContext::of(&head.extensions).view().ok();
+    check_headers(&head.headers, tenant.as_ref().map(TenantView::name))?;
     let mut parameters = ParameterList::of_url(&head.uri);
     let path = head.uri.path();
     let path = path.strip_prefix("/prometheus").unwrap_or(path);

@@ -58,7 +58,8 @@ impl SlowLog {
     }
 
     pub(super) fn start<'a>(&'a self, request: &Request, recorder: &'a Recorder) -> Entry<'a> {
-        let tenant = RequestContext::of(request.extensions()).tenant().ok();
+        let tenant =
+            RequestContext::of(request.extensions()).view().ok().map(|view| Tenant::new(view.name()));
         let uri = request.uri().clone();
         Entry { log: self, recorder, tenant, uri, started: Instant::now(), status: STATUS_CANCELLED }
     }

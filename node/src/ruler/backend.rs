@@ -23,6 +23,7 @@ use super::{Ruler, samples};
 use crate::read::api::anomalies::find_anomalies;
 use crate::read::execute;
 use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
+use crate::tenancy::TenantView;
 
 const SAMPLES_PER_WRITE: usize = 5000;
 
@@ -30,7 +31,7 @@ const SAMPLES_PER_WRITE: usize = 5000;
 pub(super) struct GroupBackend {
     ruler: Arc<Ruler>,
     id: GroupId,
-    tenant: Tenant,
+    view: TenantView,
     queue: Queue,
 }
 
@@ -62,7 +63,7 @@ impl Backend for GroupBackend {
     }
 
     fn has_rule(&self, key: RuleKey) -> bool {
-        self.ruler.catalog().rules.contains(&(self.tenant.0.to_string(), key.identity()))
+        self.ruler.catalog().rules.contains(&(self.id.tenant.clone(), key.identity()))
     }
 
     fn reserve_alerts(&self, bytes: usize) -> Result<(), QueryError> {
@@ -88,7 +89,7 @@ impl Backend for GroupBackend {
 impl GroupBackend {
     pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
         let queue = Queue { tenant: id.tenant.clone(), is_console: id.file.starts_with(CONSOLE_FILE_PREFIX) };
-        GroupBackend { ruler, tenant: Tenant::new(&id.tenant), id, queue }
+        GroupBackend { ruler, view: TenantView::whole(Tenant::new(&id.tenant)), id, queue }
     }
 
     async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
@@ -107,7 +108,7 @@ impl GroupBackend {
             };
             Ok(Answer { vector, warning: output.warnings.pop_first() })
         };
-        execute::promql::execute(read, &self.tenant, LeafOptions::default(), plan, to_answer).await
+        execute::promql::execute(read, &self.view, LeafOptions::default(), plan, to_answer).await
     }
 
     async fn logql(&self, Query { text, time_ms, .. }: Query) -> Result<Vector, QueryError> {
@@ -126,7 +127,7 @@ impl GroupBackend {
             QueryResult::Scalar { value, .. } => Ok(vec![(Labels::default(), Sample::Float(value))]),
             QueryResult::Entries(_) | QueryResult::Matrix(_) => Err(wrong_type()),
         };
-        execute::logql::execute(read, &self.tenant, LeafOptions::default(), plan, to_vector).await
+        execute::logql::execute(read, &self.view, LeafOptions::default(), plan, to_vector).await
     }
 
     async fn traceql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Vector, QueryError> {
@@ -135,7 +136,7 @@ impl GroupBackend {
         let query = self.blocking(move || traceql::parse_metrics(&text, length_max)).await?;
         let [start, end] = [time_ms - lookback_ms, time_ms].map(|ms| ms.max(0) as u64 * 1_000_000);
         let execution = MetricsExecution::new(query, Intervals::one(start..end), 0);
-        let found = execute::traceql::metrics(read, &self.tenant, execution).await?.require_complete()?;
+        let found = execute::traceql::metrics(read, &self.view, execution).await?.require_complete()?;
         let to_sample = |series: Series| {
             let labels =
                 series.labels.iter().map(|(field, value)| (label_of(field), value_text(value).into_owned()));
@@ -148,7 +149,7 @@ impl GroupBackend {
     /// Returns the score of each service that has an anomaly.
     async fn anomalies(&self, time_ms: i64) -> Result<Answer, QueryError> {
         let end = time_ms.max(0) as u64 * 1_000_000;
-        let report = find_anomalies(&self.ruler.data.read, &self.tenant, end).await?;
+        let report = find_anomalies(&self.ruler.data.read, &self.view, end).await?;
         let mut scores = BTreeMap::new();
         for suspect in
             report.services.iter().filter(|of| of.evidence.iter().any(|evidence| evidence.is_anomaly))
@@ -169,7 +170,7 @@ impl GroupBackend {
         let mut ticket = receive.admission.ticket();
         ticket.wait_for_decoding(bytes, false).await;
         let occurrence = Occurrence { id, arrived_unix_nano: env.clock.now_unix_nanos() };
-        let tenant = self.tenant.clone();
+        let tenant = Tenant::new(&self.id.tenant);
         let cache = receive.series_cache.clone();
         let decode = move || {
             let context = DecodeContext { tenant: &tenant, occurrence, series_cache: &cache, redactor: None };
@@ -180,7 +181,7 @@ impl GroupBackend {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot store the result: {error}"))
         })?;
         if !decoded.rows.is_empty() {
-            data.write(&self.tenant, decoded.rows, bytes).await?;
+            data.write(&Tenant::new(&self.id.tenant), decoded.rows, bytes).await?;
         }
         match decoded.rejection.filter(|rejection| rejection.rejected > 0) {
             Some(rejection) => {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use oteld_columnar::model::{Shard, Tenant, Window};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::{Cancellation, Env, Priority, Stage};
-use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind};
+use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind, Restriction};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest, Refusal};
 use oteld_store::Pin;
@@ -107,6 +107,12 @@ impl Leaf {
             .map_err(|error| malformed("the query", &error))?;
         let limits: Limits =
             rmp_serde::from_slice(&request.limits).map_err(|error| malformed("the query limits", &error))?;
+        let restriction: Restriction = if request.restriction.is_empty() {
+            Restriction::default()
+        } else {
+            rmp_serde::from_slice(&request.restriction)
+                .map_err(|error| malformed("the restriction", &error))?
+        };
         let pin = if request.eventual || oteld_env::mutant("completeness-unchecked") {
             self.barrier.store.pin()
         } else {
@@ -158,19 +164,19 @@ impl Leaf {
         let cores: Vec<_> = cores.collect();
         let parts = self.partition(&pin, &shards, partitioning, cores.len() + 1);
         // Scans keep their permits until they have stopped, also if the request is dropped.
-        let shared = Arc::new((tenant, query, limits, (place, cores), Cancellation::default()));
+        let shared = Arc::new((tenant, restriction, query, limits, (place, cores), Cancellation::default()));
         let partitions = parts.len();
         let works = parts.into_iter().map(|(pin, shards)| {
             let shared = shared.clone();
             let budget = budget.with_partitions(partitions);
             let caches = self.caches.clone();
             self.env.tasks.blocking_timed(move || {
-                let (tenant, query, limits, _, on_failure) = &*shared;
+                let (tenant, restriction, query, limits, _, on_failure) = &*shared;
                 let shards = Arc::new(shards);
                 let answer = |scan: &Pin, budget: &ScanBudget| {
                     let tenant = tenant.clone();
                     let shards = shards.clone();
-                    caches.execute(&LeafContext { scan, tenant, shards, budget, limits }, query)
+                    restriction.execute(&caches, &LeafContext { scan, tenant, shards, budget, limits }, query)
                 };
                 on_failure.run(|| {
                     let answered = if may_lack {

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use oteld::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, ReadState};
+use oteld::tenancy::TenantView;
 use oteld_columnar::model::{Shard, Tenant};
 use oteld_columnar::scan::{QueryMemory, RowSet, ScanBudget};
 use oteld_env::Env;
 use oteld_query::result_cache::ResultCache;
-use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, leaf};
+use oteld_query::{LeafCaches, LeafContext, LeafReply, LeafRequest, Limits, QueryError};
 use serde_json::Value as Json;
 use tower::ServiceExt;
 
@@ -62,19 +63,19 @@ impl StubCluster {
     /// Runs a request on one shard. The request and the reply pass through the inter-node serialization.
     fn query_leaf(
         &self,
-        tenant: &Tenant,
+        tenant: &TenantView,
         shard: Shard,
         request: &LeafRequest,
     ) -> Result<LeafReply, QueryError> {
         let context = LeafContext {
             scan: &self.rows,
-            tenant: tenant.clone(),
+            tenant: Tenant::new(tenant.name()),
             shards: Arc::new([shard].into()),
             budget: &ScanBudget::unlimited(),
             limits: &self.limits,
         };
         let request = LeafRequest::decode(&request.encode().unwrap()).unwrap();
-        let reply = leaf(&context, &request)?;
+        let reply = tenant.restriction().execute(&LeafCaches::default(), &context, &request)?;
         Ok(LeafReply::decode(&reply.encode().unwrap()).unwrap())
     }
 }
@@ -91,7 +92,7 @@ impl LeafClient for StubCluster {
 
     async fn query(
         &self,
-        tenant: &Tenant,
+        tenant: &TenantView,
         request: LeafRequest,
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {

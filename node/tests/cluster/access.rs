@@ -21,10 +21,10 @@ use crate::secure::{Secrets, create_token, responds};
 use crate::send::{Front, Way, logs, now};
 use crate::tail::open_tail;
 
-const ADMIN_TOKEN: &str = "the-admin-token-of-this-test-cluster";
+pub(crate) const ADMIN_TOKEN: &str = "the-admin-token-of-this-test-cluster";
 
 /// The specification: the scopes that may call a route; `None` if it is public. A new route must be added here.
-fn permitted(method: &Method, path: &str) -> Option<&'static str> {
+pub(crate) fn permitted(method: &Method, path: &str) -> Option<&'static str> {
     let is_in = |list: &str, text: &str| list.split_whitespace().any(|word| word == text);
     let api = ["/api/v1/", "/prometheus/api/v1/", "/loki/api/v1/", "/jaeger/api/", "/tempo/api/"];
     let call = api.iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or(path);
@@ -68,7 +68,7 @@ fn permitted(method: &Method, path: &str) -> Option<&'static str> {
 }
 
 /// Returns the paths of a router, including those of its fallback. axum lists them only in its debug output.
-fn paths(router: &axum::Router) -> BTreeSet<String> {
+pub(crate) fn paths(router: &axum::Router) -> BTreeSet<String> {
     format!("{router:?}").split('"').filter(|text| text.starts_with('/')).map(str::to_owned).collect()
 }
 
@@ -82,8 +82,7 @@ async fn denial(request: RequestBuilder) -> Option<u16> {
     }
 }
 
-async fn start_node(dir: &TempDir, has_admin_listener: bool) -> Node {
-    let mut config = Config::default();
+pub(crate) async fn start_node(dir: &TempDir, mut config: Config, has_admin_listener: bool) -> Node {
     let token_file = dir.path().join("token");
     std::fs::write(&token_file, ADMIN_TOKEN).unwrap();
     config.auth.admin_token_file = token_file.display().to_string();
@@ -103,7 +102,7 @@ async fn every_route_admits_exactly_its_scopes_and_no_other_tenant() {
     for has_admin_listener in [false, true] {
         let dir = TempDir::new().unwrap();
         let http = client();
-        let node = start_node(&dir, has_admin_listener).await;
+        let node = start_node(&dir, Config::default(), has_admin_listener).await;
         let admin = node.addresses().admin.or(node.addresses().query).unwrap();
         let mut tokens = Vec::new();
         for scope in Scope::ALL {

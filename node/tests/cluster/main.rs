@@ -40,6 +40,7 @@ mod rules;
 mod sampling;
 mod errors;
 mod search;
+mod selectors;
 mod senders;
 mod signals;
 mod terminal;

@@ -17,14 +17,14 @@ fn request(front: &Front, method: &str, params: Value) -> reqwest::RequestBuilde
 }
 
 /// Returns the text of a tool's result. That of an error starts with `error: `.
-async fn text(request: reqwest::RequestBuilder) -> String {
+pub(crate) async fn text(request: reqwest::RequestBuilder) -> String {
     let response: Value = request.send().await.unwrap().json().await.unwrap();
     let text = response["result"]["content"][0]["text"].as_str().unwrap_or_else(|| panic!("{response}"));
     assert!(text.len() <= RESULT_BYTES_MAX, "{} bytes", text.len());
     format!("{}{text}", if response["result"]["isError"] == true { "error: " } else { "" })
 }
 
-fn call(front: &Front, tool: &str, arguments: &Value) -> reqwest::RequestBuilder {
+pub(crate) fn call(front: &Front, tool: &str, arguments: &Value) -> reqwest::RequestBuilder {
     request(front, "tools/call", json!({ "name": tool, "arguments": arguments }))
 }
 

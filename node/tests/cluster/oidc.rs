@@ -52,10 +52,15 @@ async fn claims_are_checked_and_keys_follow_the_provider() {
 
     let dir = TempDir::new().unwrap();
     let [first, second] = ["first", "second"].map(Key::new);
-    let settings = [&format!("oidc.issuer={issuer}"), "oidc.audience=oteld", "oidc.tenant_claim=org.id"];
+    let settings = [
+        &format!("oidc.issuer={issuer}"),
+        "oidc.audience=oteld",
+        "oidc.tenant_claim=org.id",
+        "oidc.selector_claim=rows",
+    ];
     let (_process, front) = single_node(&dir.path().join("node"), &settings).await;
     let seconds = now() / 1_000_000_000;
-    let valid = json!({ "iss": issuer, "aud": ["oteld"], "exp": seconds + 3600, "scope": "openid oteld:read", "org": { "id": "shop" } });
+    let valid = json!({ "iss": issuer, "aud": ["oteld"], "exp": seconds + 3600, "scope": "openid oteld:read", "org": { "id": "shop" }, "rows": "{}" });
     let query = |key: &Key, claims: &Value| {
         front.http.get(format!("{}/api/v1/labels", front.query)).bearer_auth(key.sign(claims))
     };
@@ -75,6 +80,10 @@ async fn claims_are_checked_and_keys_follow_the_provider() {
         ("azp", json!("collector"), "200 OK"),
         ("events", json!({}), "not a credential"),
         ("scope", json!(["admin", "oteld:write"]), "needs the read scope"),
+        ("rows", Value::Null, "has no selector"),
+        ("rows", json!([7]), "has no selector"),
+        ("rows", json!(["{}", "team"]), "invalid access selector"),
+        ("rows", json!(["{a='b'}", "{c='d'}"]), "200 OK"),
         ("org", json!({ "id": "" }), "no valid tenant"),
         ("org", json!({ "id": ["shop", "bank"] }), "several tenants"),
     ] {
@@ -82,6 +91,12 @@ async fn claims_are_checked_and_keys_follow_the_provider() {
         claims[claim] = value;
         responds(query(&first, &claims), expected).await;
     }
+
+    let mut restricted = valid.clone();
+    restricted["scope"] = "oteld:admin".into();
+    restricted["rows"] = "{a='b'}".into();
+    let tokens = front.http.get(format!("{}/api/v1/admin/tokens", front.query));
+    responds(tokens.bearer_auth(first.sign(&restricted)), "can only query").await;
 
     publish.send_replace(second.key_set());
     responds(query(&second, &valid), "200 OK").await;

@@ -41,13 +41,18 @@ struct Sample {
     time_ms: i64,
 }
 
-/// Reads the metrics whose names match `pattern` in each range, and returns the samples of each.
-async fn read(front: &Front, pattern: &str, ranges: &[(i64, i64)]) -> Vec<Vec<(i64, u64)>> {
+/// Returns the body of a request for the metrics whose names match `pattern` in each range.
+pub(crate) fn read_request(pattern: &str, ranges: &[(i64, i64)]) -> Vec<u8> {
     let matcher = LabelMatcher { operator: 2, name: "__name__".to_owned(), value: pattern.to_owned() };
     let matchers = || vec![matcher.encode_to_vec()];
     let query = |&(start_ms, end_ms)| Query { start_ms, end_ms, matchers: matchers() }.encode_to_vec();
     let request = List { items: ranges.iter().map(query).collect() }.encode_to_vec();
-    let body = snap::raw::Encoder::new().compress_vec(&request).unwrap();
+    snap::raw::Encoder::new().compress_vec(&request).unwrap()
+}
+
+/// Sends a [`read_request`], and returns the samples of each range.
+async fn read(front: &Front, pattern: &str, ranges: &[(i64, i64)]) -> Vec<Vec<(i64, u64)>> {
+    let body = read_request(pattern, ranges);
     let post = front.http.post(format!("{}/prometheus/api/v1/read", front.query));
     let response = post.header("content-encoding", "snappy").body(body).send().await.unwrap();
     assert_eq!(response.status(), 200, "{:?}", response.text().await);

@@ -49,7 +49,11 @@ async fn tail_streams_new_lines() {
 
 pub(crate) async fn open_tail(front: &Front) -> reqwest::Upgraded {
     let url = format!("{}/loki/api/v1/tail", front.query);
-    let request = front.http.get(url).query(&[("query", r#"{service_name="unknown_service"}"#)]);
+    upgrade(front.http.get(url).query(&[("query", r#"{service_name="unknown_service"}"#)])).await
+}
+
+/// Opens a WebSocket.
+pub(crate) async fn upgrade(request: reqwest::RequestBuilder) -> reqwest::Upgraded {
     let request = request
         .header("connection", "Upgrade")
         .header("upgrade", "websocket")

@@ -9,7 +9,7 @@ use oteld_client::{Client, ClientError};
 use oteld_types::policy::{Grant, Scope};
 
 use crate::options::GlobalOptions;
-use crate::output::table::table;
+use crate::output::table::{cell, table};
 use crate::output::{print, warn};
 use crate::time::{self, now_unix_nano};
 
@@ -29,6 +29,7 @@ Scopes:
 
 Examples:
   otelctl token create --tenant shop --scope write --name collector
+  otelctl token create --tenant shop --scope read --selector '{k8s_namespace_name=\"cart\"}'
   otelctl token create --scope admin --expires 12h")]
     Create {
         /// Grant these scopes, separated by commas.
@@ -37,6 +38,9 @@ Examples:
         /// Let the token select any tenant with X-Scope-OrgID, instead of the one in --tenant.
         #[arg(long)]
         all_tenants: bool,
+        /// Let a read token see only the resources that match these label matchers. Repeat it to permit more.
+        #[arg(long)]
+        selector: Vec<String>,
         /// Describe the token in listings and in the audit log.
         #[arg(long)]
         name: Option<String>,
@@ -59,12 +63,13 @@ pub(crate) async fn run(
     command: &TokenCommand,
 ) -> Result<(), ClientError> {
     match command {
-        TokenCommand::Create { scope, all_tenants, name, expires } => {
+        TokenCommand::Create { scope, all_tenants, selector, name, expires } => {
             let request = CreateToken {
                 name: name.clone().unwrap_or_default(),
                 tenant: global.tenant.clone(),
                 all_tenants: *all_tenants,
                 scopes: scope.iter().copied().collect(),
+                selectors: selector.clone(),
                 lifetime_seconds: *expires,
             };
             let created = client.create_token(&request).await?;
@@ -97,7 +102,10 @@ pub(crate) async fn run(
 fn render(tokens: &[TokenStatus]) -> String {
     let mut table = table(&["ID", "NAME", "TENANT", "SCOPES", "CREATED", "EXPIRES"], &[0]);
     for TokenStatus { id, grant } in tokens {
-        let scopes = Vec::from_iter(grant.scopes.iter().map(Scope::to_string)).join(",");
+        let mut scopes = Vec::from_iter(grant.scopes.iter().map(Scope::to_string)).join(",");
+        if !grant.selectors.is_empty() {
+            scopes += &format!(" {}", cell(&grant.selectors.join(" or ")));
+        }
         let tenant = grant.tenant.as_deref().unwrap_or("<all>");
         let created = time::format(grant.created_unix_seconds * NANOS);
         table.add_row([&id.to_string(), &grant.name, tenant, &scopes, &created, &expiry(grant)]);

@@ -145,6 +145,11 @@ impl Matchers {
         self.matches_either_name(labels)
     }
 
+    /// Returns whether `value` satisfies all matchers, whatever their names.
+    pub fn matches_value(&self, value: &str) -> bool {
+        self.predicates.iter().all(|(_, predicate)| predicate.matches(value))
+    }
+
     /// Returns the matchers with their names as written in the query.
     pub(crate) fn as_written(&self) -> &[(String, LabelPredicate)] {
         &self.verbatim.as_deref().unwrap_or(self).predicates

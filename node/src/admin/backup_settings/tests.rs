@@ -110,6 +110,7 @@ impl Cluster {
     fn create_token(&mut self, tenant: Option<&str>) -> Secret {
         let (id, secret) = self.state.policies.tokens.next(self.id(), [3, 4]);
         let grant = Grant {
+            selectors: Vec::new(),
             name: "sender".into(),
             tenant: tenant.map(str::to_owned),
             scopes: [Scope::Write].into(),

@@ -23,6 +23,7 @@ use crate::derived::splits;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute;
+use crate::tenancy::TenantView;
 
 /// The longest wait for late spans to stop arriving, and the longest backoff after a failure, in rounds.
 const WAIT_ROUNDS_MAX: u32 = 60;
@@ -196,7 +197,14 @@ impl SamplingTasks {
             let middle = time.start.midpoint(time.end);
             if !is_divisible || traces.iter().map(|(_, spans)| u64::from(*spans)).sum::<u64>() <= READ_SPANS {
                 let ids = traces.iter().map(|(id, _)| *id).collect();
-                match execute::traceql::by_id(&self.data.read, tenant, ids, time.clone()).await {
+                match execute::traceql::by_id(
+                    &self.data.read,
+                    &TenantView::whole(tenant.clone()),
+                    ids,
+                    time.clone(),
+                )
+                .await
+                {
                     Err(error) if error.kind == QueryErrorKind::Limit && middle > time.start => {}
                     found => {
                         let mut spans = Vec::from_iter(found?.value.into_values().flatten());

@@ -39,11 +39,15 @@ impl Tool for Services {
             call.get(STATISTICS_PATH, &[("service", self.service.as_deref())]).await?;
         let [start, end] = [&statistics.start, &statistics.end].map(|bound| time(bound));
         call.report.line(format!("statistics are kept by minute, and cover {start} to {end}"));
-        let alerts: Data<Alerts> = call.get_without_range("/api/v1/alerts", &[]).await?;
-        let mut firing = alerts.data.unwrap_or_default().alerts;
-        firing.retain(|alert| alert.state == "firing");
-        call.report.line(format!("alerts firing now: {}", firing.len()));
-        call.report.rows_within(ALERT_BYTES_MAX, firing.iter().map(alert), "query the metric ALERTS");
+        if call.is_restricted() {
+            call.report.line("alerts are not available to this caller");
+        } else {
+            let alerts: Data<Alerts> = call.get_without_range("/api/v1/alerts", &[]).await?;
+            let mut firing = alerts.data.unwrap_or_default().alerts;
+            firing.retain(|alert| alert.state == "firing");
+            call.report.line(format!("alerts firing now: {}", firing.len()));
+            call.report.rows_within(ALERT_BYTES_MAX, firing.iter().map(alert), "query the metric ALERTS");
+        }
 
         match (&statistics.services[..], &self.service) {
             ([], _) if statistics.dependencies.is_empty() => {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_api::analysis::{self as api, AnomalyParameters};
-use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::analysis::baseline::{History, LAST_HOUR};
@@ -22,6 +21,7 @@ use super::request::{ApiRequest, ApiResult, Context, HOUR_NANOS, MINUTE_NANOS, i
 use super::traits::{Periods, SpanSelection};
 use crate::read::execute::merge;
 use crate::read::leaf_client::ReadState;
+use crate::tenancy::TenantView;
 
 pub(super) const DEFAULT_WINDOW_NANOS: u64 = 15 * MINUTE_NANOS;
 /// The number of services, and of anomalies per service, whose spans are compared. Each comparison scans twice.
@@ -170,7 +170,7 @@ fn explicable_anomalies(suspect: &Suspect) -> Vec<(usize, SpanSelection)> {
 /// spans of their evidence.
 pub(crate) async fn find_anomalies(
     read: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     end_unix_nano: u64,
 ) -> Result<api::Anomalies, QueryError> {
     let window = end_unix_nano.saturating_sub(DEFAULT_WINDOW_NANOS)..end_unix_nano;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oteld_api::analysis::{self as api, ClueParameters, Clues, LogClue, TraceClue};
 use oteld_api::data::LogRecord;
-use oteld_columnar::model::{SpanRow, Tenant, service_name};
+use oteld_columnar::model::{SpanRow, service_name};
 use oteld_query::analysis::diagnosis::{
     Cause, Evidence, EvidenceKind, RepeatedCalls, SlowestRequest, Subject, Suspect, Symptom, likely_cause,
     slowest_request,
@@ -26,6 +26,7 @@ use super::request::{ApiRequest, ApiResult, Context, invalid};
 use super::traits::{Periods, SpanSelection};
 use crate::read::execute;
 use crate::read::leaf_client::{QueryOutcome, ReadState};
+use crate::tenancy::TenantView;
 
 /// The length of a log line, and of a name or message in a cause.
 const TEXT_BYTES_MAX: usize = 300;
@@ -61,7 +62,7 @@ pub(crate) fn convert_symptom(symptom: api::Symptom) -> Symptom {
 /// Fails only if it has no service and cannot search for anomalies. Other failures become warnings.
 pub(crate) async fn find_clues(
     read: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     subject: &Subject,
     window_unix_nano: Range<u64>,
     timeout: Duration,

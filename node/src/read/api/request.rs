@@ -9,14 +9,13 @@ use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use oteld_api::admin::ErrorBody;
 use oteld_api::data::Time;
-use oteld_columnar::model::Tenant;
 use oteld_query::QueryError;
 use serde::de::DeserializeOwned;
 
 use crate::read::leaf_client::ReadState;
 use crate::read::loki::time::parse_time;
 use crate::read::traces::Failure;
-use crate::tenancy::RequestContext;
+use crate::tenancy::{RequestContext, TenantView};
 
 pub(crate) const MINUTE_NANOS: u64 = 60_000_000_000;
 pub(crate) const HOUR_NANOS: u64 = 60 * MINUTE_NANOS;
@@ -45,7 +44,7 @@ pub(super) fn invalid(name: &str, reason: impl Display) -> QueryError {
 /// What every handler needs.
 pub(crate) struct Context {
     pub state: ReadState,
-    pub tenant: Tenant,
+    pub tenant: TenantView,
     pub now_unix_nano: u64,
 }
 
@@ -56,7 +55,7 @@ impl<P: DeserializeOwned> FromRequestParts<ReadState> for ApiRequest<P> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &ReadState) -> Result<Self, ApiError> {
-        let tenant = RequestContext::of(&parts.extensions).tenant()?;
+        let tenant = RequestContext::of(&parts.extensions).view()?;
         let Query(parameters) = Query::try_from_uri(&parts.uri).map_err(|rejection| {
             let text = rejection.body_text();
             QueryError::bad(format!(
@@ -69,7 +68,7 @@ impl<P: DeserializeOwned> FromRequestParts<ReadState> for ApiRequest<P> {
 }
 
 impl Context {
-    pub(super) fn new(state: &ReadState, tenant: &Tenant) -> Self {
+    pub(super) fn new(state: &ReadState, tenant: &TenantView) -> Self {
         Context {
             state: state.clone(),
             tenant: tenant.clone(),

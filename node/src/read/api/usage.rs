@@ -23,11 +23,12 @@ const UNNAMED_WARNING: &str = "some queries selected series without naming their
 pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParameters>) -> ApiResult {
     let limit = context.limit(parameters.limit, ROWS_DEFAULT)?;
     let Context { state, tenant, now_unix_nano } = context;
+    let whole = tenant.unrestricted()?.clone();
     let request = BreakdownRequest { replicas: state.leaf_client.replication_factor(), now_unix_nano };
     let QueryOutcome { value, incomplete: mut warnings, budget, .. } =
         run_merged(&state, &tenant, request).await?;
     let (since_unix_nano, keys) =
-        state.leaf_client.metric_reads().map(|reads| reads.recent(&tenant)).unwrap_or_default();
+        state.leaf_client.metric_reads().map(|reads| reads.recent(&whole)).unwrap_or_default();
     // A new cluster records its creation time a moment after it starts to serve.
     let reads_since_unix_nano = if since_unix_nano == 0 { now_unix_nano } else { since_unix_nano };
     let finish = move || -> Result<_, QueryError> {
@@ -40,7 +41,7 @@ pub(super) async fn usage(ApiRequest(context, parameters): ApiRequest<UsageParam
             let size = ByteSize(consumers.unclassified_bytes as u64);
             warnings.push(format!("the log lines are too diverse: {size} of them are in no pattern"));
         }
-        let list = |consumers, keep| list(consumers, limit, &tenant, keep);
+        let list = |consumers, keep| list(consumers, limit, &whole, keep);
         let mut unread_metrics = list(consumers.unread_metrics, "1d");
         let reads_period_nanos = now_unix_nano.saturating_sub(reads_since_unix_nano);
         withhold_early_commands(&mut unread_metrics.rows, reads_period_nanos);

@@ -1,13 +1,13 @@
 //! Groups errors, with the rounds that join exception records to their spans.
 
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::Tenant;
 use oteld_query::analysis::errors::join::{ExceptionsRequest, LogErrorsRequest, SpanErrorsRequest};
 use oteld_query::analysis::errors::{ErrorGroups, ErrorSource, ErrorsRequest};
 use oteld_query::{Merge, QueryError, QueryErrorKind};
 
 use super::run_merged;
 use crate::read::leaf_client::{QueryOutcome, ReadState};
+use crate::tenancy::TenantView;
 
 const TRUNCATION_WARNING: &str = "the range has too many exception records, and only the newest were joined to their \
     spans, so the others can count twice; narrow the time range";
@@ -15,7 +15,7 @@ const TRUNCATION_WARNING: &str = "the range has too many exception records, and 
 /// Returns the error groups. A request for logs alone has all error logs, including those of failed spans.
 pub(crate) async fn group(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     errors: ErrorsRequest,
 ) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
     if errors.source == Some(ErrorSource::Log) || !state.leaf_client.supports(Feature::ExceptionRecords) {
@@ -36,7 +36,7 @@ pub(crate) async fn group(
 
 async fn group_with_records(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     errors: ErrorsRequest,
 ) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
     let records = run_merged(state, tenant, ExceptionsRequest(errors.clone())).await?;
@@ -55,7 +55,7 @@ async fn group_with_records(
 
 async fn join(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: SpanErrorsRequest,
 ) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
     let errors = request.errors.clone();

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use oteld_columnar::model::Tenant;
 use oteld_env::Stage;
 use oteld_query::QueryError;
 use oteld_query::logql::{self, Plan, QueryParameters, QueryResult};
@@ -12,6 +11,7 @@ use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
 use super::{merge, run, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;
+use crate::tenancy::TenantView;
 
 /// Parses and plans a query on the blocking pool, because its regular expressions can be slow to compile.
 pub(crate) async fn plan(
@@ -27,7 +27,7 @@ pub(crate) async fn plan(
 /// Same as [`execute`], but evaluates only the steps that the result cache lacks. `plan` is the plan of `text`.
 pub(crate) async fn execute_cached<T: Send + 'static, E: From<QueryError> + Send + 'static>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     text: &str,
     plan: Plan,
@@ -61,7 +61,7 @@ pub(crate) async fn execute_cached<T: Send + 'static, E: From<QueryError> + Send
 /// the caller has bound it.
 pub(crate) async fn execute<T: Send + 'static, E: From<QueryError> + Send + 'static>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     mut plan: Plan,
     respond: impl FnOnce(QueryOutcome<QueryResult>) -> Result<T, E> + Send + 'static,
@@ -77,7 +77,7 @@ type Finish = Box<dyn FnOnce() -> Result<QueryOutcome<QueryResult>, QueryError> 
 /// Runs the leaf request of either kind of plan.
 async fn fetch(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     plan: Plan,
 ) -> Result<Finish, QueryError> {

@@ -13,19 +13,19 @@ pub(crate) mod errors;
 pub(super) mod result_cache;
 mod semi_join;
 
-use oteld_columnar::model::Tenant;
 use oteld_env::Stage;
 use oteld_query::{Merge, QueryError, Request};
 
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;
+use crate::tenancy::TenantView;
 
 /// Runs `request` on all shards, and returns the replies in any order.
 ///
 /// This function is compiled for each request type, so logic that all requests share belongs in the fan-out.
 pub(crate) async fn run<R: Request>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: R,
     options: LeafOptions,
 ) -> Result<QueryOutcome<Vec<R::Reply>>, QueryError> {
@@ -35,7 +35,7 @@ pub(crate) async fn run<R: Request>(
 /// Same as [`run`], but returns no replies if the query reads no rows and thus has no request.
 pub(crate) async fn run_optional<R: Request>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: Option<R>,
     options: LeafOptions,
 ) -> Result<QueryOutcome<Vec<R::Reply>>, QueryError> {
@@ -48,7 +48,7 @@ pub(crate) async fn run_optional<R: Request>(
 /// Same as [`run`] with the default options, and merges the replies.
 pub(crate) async fn run_merged<R: Request<Reply: Merge>>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: R,
 ) -> Result<QueryOutcome<R::Reply>, QueryError> {
     let replies = run(state, tenant, request, LeafOptions::default()).await?;

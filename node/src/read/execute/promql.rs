@@ -5,9 +5,9 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
-use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Stage;
+use oteld_query::analysis::statistics::series::is_statistics_name;
 use oteld_query::promql::rollup::Coverage;
 use oteld_query::promql::{
     Data, Execution, Matcher, MatrixSeries, Plan, QueryOutput, Timeline, is_quick_to_plan,
@@ -20,6 +20,10 @@ use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
 use super::{merge, run, run_optional};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;
+use crate::tenancy::TenantView;
+
+const HIDDEN_STATISTICS: &str = "the metrics of the service statistics describe the whole tenant, so a selector hides them; \
+    use TraceQL metrics or /api/v1/services/stats";
 
 /// A PromQL expression and its evaluation times.
 #[derive(Clone)]
@@ -50,7 +54,7 @@ pub(crate) async fn plan(state: &ReadState, query: Query) -> Result<Plan, QueryE
 /// Same as [`execute`], but evaluates only the steps that the result cache lacks. `whole` is the [`plan`] of `query`.
 pub(crate) async fn execute_cached<T: Send + 'static>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     query: Query,
     whole: Plan,
@@ -131,9 +135,9 @@ fn complete(
 }
 
 /// Notes the metrics of `plan` for the usage report.
-fn record_reads(state: &ReadState, tenant: &Tenant, options: LeafOptions, plan: &Plan) {
+fn record_reads(state: &ReadState, tenant: &TenantView, options: LeafOptions, plan: &Plan) {
     if let Some(reads) = state.leaf_client.metric_reads().filter(|_| !options.skips_usage) {
-        reads.record(tenant, read_keys(plan));
+        reads.record(tenant.name(), read_keys(plan));
     }
 }
 
@@ -141,13 +145,17 @@ fn record_reads(state: &ReadState, tenant: &Tenant, options: LeafOptions, plan: 
 /// together with the budget to which it is charged.
 pub(crate) async fn execute<T: Send + 'static>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     mut plan: Plan,
     mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, QueryError> {
     record_reads(state, tenant, options, &plan);
     let mut warnings = use_rollups(state, tenant, options, &mut plan).await?;
+    let names_statistics = |key: String| key.strip_prefix('=').is_some_and(is_statistics_name);
+    if tenant.unrestricted().is_err() && read_keys(&plan).any(names_statistics) {
+        warnings.insert(HIDDEN_STATISTICS.to_owned());
+    }
     let mut execution = Execution::new(plan);
     loop {
         // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
@@ -178,7 +186,7 @@ pub(crate) async fn execute<T: Send + 'static>(
 /// Fails if the result would be partial, because the protocols that need samples have no warnings.
 pub(crate) async fn read_samples<T: Send + 'static>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     matchers: Vec<Matcher>,
     time_ms: RangeInclusive<i64>,
     respond: impl FnOnce(Vec<MatrixSeries>) -> Result<T, QueryError> + Send + 'static,
@@ -200,7 +208,7 @@ pub(crate) async fn read_samples<T: Send + 'static>(
 /// Makes a plan read rollups if they help. Returns warnings for the response.
 async fn use_rollups(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     plan: &mut Plan,
 ) -> Result<BTreeSet<String>, QueryError> {

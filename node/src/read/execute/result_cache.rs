@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::result_cache::Refresh;
 use oteld_query::timeline::{RangeQuery, Timeline};
@@ -13,6 +12,7 @@ use oteld_query::{Merge, QueryError, QueryErrorKind};
 use super::run;
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::without_warnings;
+use crate::tenancy::TenantView;
 
 /// A query runs without the cache if its changes take longer. They read no rows, so some shard then lacks a quorum, and the
 /// query itself will wait for that again.
@@ -26,17 +26,19 @@ pub(in crate::read) fn is_bypassed(nocache: Option<&str>) -> bool {
 /// Finds out which steps of a query must be evaluated; `None` if it must run without the cache.
 pub(super) async fn refresh(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     query: Option<RangeQuery>,
     options: LeafOptions,
 ) -> Result<Option<Refresh>, QueryError> {
+    // Results are cached by tenant.
+    let Ok(whole) = tenant.unrestricted() else { return Ok(None) };
     // An eventually consistent read can miss rows that the version covers, and the cache has results from rollups.
     let is_allowed = !options.bypasses_cache && !options.eventual && !options.only_raw;
     let is_allowed = is_allowed && state.leaf_client.supports(Feature::ChangeLogs);
     let Some(query) = query.filter(|query| is_allowed && state.results.accepts(&query.steps)) else {
         return Ok(None);
     };
-    let lookup = state.results.lookup(tenant, query).await;
+    let lookup = state.results.lookup(whole, query).await;
     if let Some(changes) = lookup.known_changes() {
         return Ok(Some(lookup.validate(changes)));
     }
@@ -63,7 +65,7 @@ pub(super) struct EvaluatedRuns<T> {
 /// Calls `evaluate` for all stale runs of steps at once. It must pass the options that it gets to its requests.
 pub(super) async fn evaluate_stale<T, F: Future<Output = Result<QueryOutcome<T>, QueryError>>>(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     refresh: &Refresh,
     options: LeafOptions,
     evaluate: impl Fn(Timeline, LeafOptions) -> F,

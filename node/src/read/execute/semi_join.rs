@@ -1,18 +1,19 @@
 //! Runs the subqueries of semi-joins, and then the leaf request that contains them.
 
 use futures_util::future::BoxFuture;
-use oteld_columnar::model::{Signal, Tenant};
+use oteld_columnar::model::Signal;
 use oteld_query::semi_join::{self, Subquery, TRACES_MAX, TraceIdsRequest};
 use oteld_query::{LeafRequest, QueryError, Request};
 use tokio::time::Instant;
 
 use super::merge;
 use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
+use crate::tenancy::TenantView;
 
 /// Sends `request` to all shards, after its subqueries. All of them share the timeout.
 pub(super) async fn send(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     mut request: LeafRequest,
     options: LeafOptions,
 ) -> Result<LeafResponses, QueryError> {
@@ -27,7 +28,7 @@ pub(super) async fn send(
 
 struct Execution<'a> {
     state: &'a ReadState,
-    tenant: &'a Tenant,
+    tenant: &'a TenantView,
     options: LeafOptions,
     started: Instant,
 }

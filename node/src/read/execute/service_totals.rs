@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use oteld_columnar::model::{Resolution, Signal, Tenant, Window};
+use oteld_columnar::model::{Resolution, Signal, Window};
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::analysis::admission::AdmittedNames;
@@ -23,11 +23,12 @@ use oteld_query::{Merge, Request};
 use super::statistics::compute;
 use super::{merge, run_merged};
 use crate::read::leaf_client::{QueryOutcome, ReadState};
+use crate::tenancy::TenantView;
 
 /// A time range for which a tenant has statistics.
 pub(crate) struct StatisticsRange<'a> {
     state: &'a ReadState,
-    tenant: &'a Tenant,
+    tenant: &'a TenantView,
     /// Whole minutes, or whole rollup buckets where the minutes have expired.
     pub time_unix_nano: Range<u64>,
     expired: Option<Expired>,
@@ -45,7 +46,7 @@ pub(crate) struct Totals {
 
 impl<'a> StatisticsRange<'a> {
     /// Returns the smallest range that includes `requested`, which must not be empty.
-    pub(crate) fn around(state: &'a ReadState, tenant: &'a Tenant, requested: &Range<u64>) -> Self {
+    pub(crate) fn around(state: &'a ReadState, tenant: &'a TenantView, requested: &Range<u64>) -> Self {
         let mut time =
             Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
         let expired = Expired::of(state.leaf_client.rollup_policy(tenant), &mut time);
@@ -67,7 +68,7 @@ impl<'a> StatisticsRange<'a> {
 /// Counts the calls between services, by caller and callee. Omits the peers of the service graph, such as databases.
 pub(crate) async fn calls_between_services(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     time_unix_nano: Range<u64>,
 ) -> Result<QueryOutcome<BTreeMap<(String, String), u64>>, QueryError> {
     let mut outcome = QueryOutcome::<BTreeMap<_, u64>> {
@@ -189,6 +190,13 @@ impl Reader<'_> {
     /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
     async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
         let signal = self.signal;
+        let StatisticsRange { state, tenant, .. } = self.range;
+        if tenant.unrestricted().is_err() && time.start < state.leaf_client.floor_unix_nano(tenant, signal) {
+            self.warnings.push(format!(
+                "counts may be too low: with a selector, they lack the {} that have expired or were tail sampled",
+                signal.name()
+            ));
+        }
         let outdated = self.outdated(time).await?;
         let mut minutes = Minute::of(time.start)..Minute::of(time.end);
         let scanned = outdated.len();

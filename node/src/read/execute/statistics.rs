@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use oteld_columnar::model::Tenant;
 use oteld_query::analysis::statistics::Aggregates;
 use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::links::{LinkedCallsRequest, LinksRequest};
@@ -10,11 +9,12 @@ use oteld_query::{Merge, QueryError};
 
 use super::run_merged;
 use crate::read::leaf_client::{QueryOutcome, ReadState};
+use crate::tenancy::TenantView;
 
 /// Returns the complete aggregates of the requested minutes.
 pub(crate) async fn compute(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: ComputeRequest,
 ) -> Result<QueryOutcome<Aggregates>, QueryError> {
     let mut outcome = run_merged(state, tenant, request.clone()).await?;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::{SpanRow, Tenant};
+use oteld_columnar::model::SpanRow;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::result_cache::Evaluation;
@@ -21,6 +21,7 @@ use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
 use super::{merge, run};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::without_warnings;
+use crate::tenancy::TenantView;
 
 /// Spans by trace id, sorted by start time, span id and kind.
 pub(crate) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
@@ -28,7 +29,7 @@ pub(crate) type Traces = BTreeMap<[u8; 16], Vec<SpanRow>>;
 /// Runs a trace search on all shards and merges the results.
 pub(crate) async fn search(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: SearchRequest,
 ) -> Result<QueryOutcome<SearchReply>, QueryError> {
     let limit = request.limit;
@@ -39,7 +40,7 @@ pub(crate) async fn search(
 /// Fetches whole traces by id. Unknown ids are omitted from the result.
 pub(crate) async fn by_id(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     trace_ids: BTreeSet<[u8; 16]>,
     time_unix_nano: Range<u64>,
 ) -> Result<QueryOutcome<Traces>, QueryError> {
@@ -54,7 +55,7 @@ pub(crate) async fn by_id(
 /// Fetches up to `limit` service names, operations, attribute names or attribute values.
 pub(crate) async fn names(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: NamesRequest,
     limit: usize,
 ) -> Result<QueryOutcome<NamesReply>, QueryError> {
@@ -68,14 +69,15 @@ pub(crate) async fn names(
 /// background jobs must call [`metrics`] instead. `cacheable` is the [`MetricsExecution::range_query`].
 pub(crate) async fn metrics_or_estimate(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     mut options: LeafOptions,
     execution: MetricsExecution,
     cacheable: Option<RangeQuery>,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
     let is_cached = execution.sample_hint() == SampleHint::Adaptive
         && !options.bypasses_cache
-        && cacheable.as_ref().is_some_and(|query| state.results.has_most_steps(tenant, query));
+        && (tenant.unrestricted().ok().zip(cacheable.as_ref()))
+            .is_some_and(|(tenant, query)| state.results.has_most_steps(tenant, query));
     let divisor = state.leaf_client.shard_count_divisor(&execution.time_unix_nano());
     let may_sample = !is_cached && state.leaf_client.supports(Feature::Estimates);
     let mut next = execution.first_sample(divisor).filter(|_| may_sample);
@@ -100,7 +102,7 @@ pub(crate) async fn metrics_or_estimate(
 /// Same as [`metrics`], but evaluates only the steps that the result cache lacks.
 async fn metrics_cached(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     mut execution: MetricsExecution,
     cacheable: Option<RangeQuery>,
@@ -133,7 +135,7 @@ async fn metrics_cached(
 /// Runs a TraceQL metrics query on all shards.
 pub(crate) async fn metrics(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     execution: MetricsExecution,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
     metrics_of_sample(state, tenant, None, execution).await
@@ -142,7 +144,7 @@ pub(crate) async fn metrics(
 /// Same as [`metrics`], but reads only the shards of `sample`, if there is one. The values are not extrapolated.
 pub(crate) async fn metrics_of_sample(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     sample: Option<ShardSample>,
     execution: MetricsExecution,
 ) -> Result<QueryOutcome<MetricsResult>, QueryError> {
@@ -172,7 +174,7 @@ async fn finish(state: &ReadState, fetched: Fetched) -> Result<QueryOutcome<Metr
 /// Runs all requests of a metrics query.
 async fn fetch(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     options: LeafOptions,
     execution: MetricsExecution,
 ) -> Result<Fetched, QueryError> {

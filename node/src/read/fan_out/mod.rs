@@ -37,6 +37,7 @@ use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, QueryDead
 use crate::read::metric_reads::MetricReads;
 use crate::read::profile::{record_warnings, time_stage};
 use crate::storage::service::StorageParts;
+use crate::tenancy::TenantView;
 
 /// Minimum wait for a leaf's progress before hedging. It leaves time for the leaf's first report, and for its read
 /// barrier to replace a slow peer.
@@ -100,8 +101,8 @@ impl FanOut {
         FanOut { is_internal: true, ..self.clone() }
     }
 
-    fn memory_limit(&self, tenant: &Tenant) -> Option<u64> {
-        self.view.state().policies.quota(&tenant.0).query_memory_bytes.filter(|_| !self.is_internal)
+    fn memory_limit(&self, tenant: &TenantView) -> Option<u64> {
+        self.view.state().policies.quota(tenant.name()).query_memory_bytes.filter(|_| !self.is_internal)
     }
 
     /// Returns the memory pool for query results on this front node.
@@ -115,7 +116,12 @@ impl FanOut {
 
     /// Returns the sorted shards that a request must read. A lookup by trace id needs only those that may hold the
     /// traces.
-    fn shards_of(&self, tenant: &Tenant, request: &LeafRequest, sample: Option<ShardSample>) -> Vec<Shard> {
+    fn shards_of(
+        &self,
+        tenant: &TenantView,
+        request: &LeafRequest,
+        sample: Option<ShardSample>,
+    ) -> Vec<Shard> {
         if let Some((sample, splits)) = sample.zip(self.view.splits()) {
             // Consecutive shards share the requests for a tiered segment.
             let shards = |split: Split| split.first.0..split.first.0 + sample.shards_among(split.shards);
@@ -125,6 +131,7 @@ impl FanOut {
             && let Some(splits) = self.view.splits()
         {
             // The traces' timestamps are unknown, so check every layout.
+            let tenant = &Tenant::new(tenant.name());
             let shards = |id| splits.all().map(move |split| split.shard_of_trace(tenant, id));
             return BTreeSet::from_iter(request.trace_ids.iter().flat_map(shards)).into_iter().collect();
         }
@@ -134,7 +141,7 @@ impl FanOut {
     /// Builds the fields of the RPC request that are the same for all storage nodes.
     fn encode(
         &self,
-        tenant: &Tenant,
+        tenant: &TenantView,
         request: &LeafRequest,
         options: LeafOptions,
     ) -> Result<WireRequest, QueryError> {
@@ -148,9 +155,17 @@ impl FanOut {
         let priority = Priority::current();
         let is_internal = self.is_internal;
         let limits = Limits { tenant_memory_bytes_max, is_internal, priority, ..self.limits.clone() };
+        let mut restriction = Bytes::new();
+        if !tenant.restriction().permits_all() {
+            if !self.supports(Feature::Restrictions) {
+                let message = "a selector can restrict a query only after all nodes were upgraded";
+                return Err(QueryError::new(QueryErrorKind::NotSupported, message));
+            }
+            restriction = rmp_serde::to_vec_named(tenant.restriction()).map_err(internal)?.into();
+        }
         Ok(WireRequest {
             envelope: None,
-            tenant: tenant.0.to_string(),
+            tenant: tenant.name().to_owned(),
             eventual: options.eventual,
             timeout_ms: 0,
             request: Bytes::from(request.encode().map_err(internal)?),
@@ -159,17 +174,18 @@ impl FanOut {
             may_lack: false,
             partitions_max: 0,
             tombstone_revision_min: options.tombstone_revision_min,
+            restriction,
         })
     }
 }
 
 #[async_trait]
 impl LeafClient for FanOut {
-    fn budget(&self, tenant: &Tenant) -> Arc<ScanBudget> {
+    fn budget(&self, tenant: &TenantView) -> Arc<ScanBudget> {
         let memory = if self.is_internal {
             self.memory.internal_share()
         } else {
-            self.memory.share(tenant, self.memory_limit(tenant))
+            self.memory.share(&Tenant::new(tenant.name()), self.memory_limit(tenant))
         };
         Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, memory))
     }
@@ -187,14 +203,19 @@ impl LeafClient for FanOut {
         self.view.splits().map_or(1, |splits| splits.common_divisor(time_unix_nano))
     }
 
-    fn metrics_retention_seconds(&self, Tenant(tenant): &Tenant) -> u64 {
+    fn metrics_retention_seconds(&self, tenant: &TenantView) -> u64 {
         let state = self.view.state();
         let own =
-            state.tenants.get(&**tenant).and_then(|of| of.limits.retention_seconds.get(&Signal::Metrics));
+            state.tenants.get(tenant.name()).and_then(|of| of.limits.retention_seconds.get(&Signal::Metrics));
         own.copied().unwrap_or_else(|| state.retention_seconds(Signal::Metrics))
     }
 
-    fn rollup_policy(&self, Tenant(tenant): &Tenant) -> RollupPolicy {
+    fn floor_unix_nano(&self, tenant: &TenantView, signal: Signal) -> u64 {
+        self.view.state().floor(tenant.name(), signal)
+    }
+
+    fn rollup_policy(&self, tenant: &TenantView) -> RollupPolicy {
+        let tenant = tenant.name();
         let state = self.view.state();
         let tier = |resolution: Resolution| {
             let retention_seconds = state.rollup_retention_seconds(tenant, resolution)?;
@@ -219,7 +240,7 @@ impl LeafClient for FanOut {
 
     async fn query(
         &self,
-        tenant: &Tenant,
+        tenant: &TenantView,
         request: LeafRequest,
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {

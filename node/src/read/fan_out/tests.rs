@@ -150,7 +150,8 @@ impl Cluster {
     /// Runs a request, checks that its result has each shard once, and returns its latency.
     async fn run(&self, request: LeafRequest) -> Duration {
         let started = Instant::now();
-        let answer = self.fan_out.query(&Tenant::default(), request, LeafOptions::default()).await.unwrap();
+        let answer =
+            self.fan_out.query(&TenantView::default(), request, LeafOptions::default()).await.unwrap();
         assert_eq!(answer.incomplete, [""; 0]);
         let names =
             TenantsRequest::replies(answer.value).unwrap().into_iter().flat_map(|names| names.0.into_keys());
@@ -182,7 +183,7 @@ async fn internal_queries_leave_half_of_the_memory_to_clients() {
     let clients = Cluster::of_copysets(3, "").fan_out;
     let internal = clients.internal();
     let half = Limits::default().memory_bytes_max as usize / 2;
-    let [first, second] = ["a", "b"].map(Tenant::new);
+    let [first, second] = ["a", "b"].map(Tenant::new).map(TenantView::whole);
     let running = internal.budget(&first);
     running.reserve(half).unwrap();
     assert!(internal.budget(&second).reserve(1).is_err());

@@ -15,7 +15,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use http::{HeaderValue, header};
-use oteld_columnar::model::Tenant;
 use oteld_query::QueryError;
 use oteld_query::traceql::{Name, NamesOf, NamesReply, NamesRequest, SearchRequest};
 use serde::Serialize;
@@ -29,7 +28,7 @@ use crate::read::execute;
 use crate::read::execute::traceql::Traces;
 use crate::read::json_body::{json_response, lazy_list};
 use crate::read::leaf_client::{QueryOutcome, ReadState};
-use crate::tenancy::RequestContext;
+use crate::tenancy::{RequestContext, TenantView};
 
 /// Returns the Jaeger API routes, under `/jaeger/api`.
 pub fn router() -> Router<ReadState> {
@@ -111,7 +110,7 @@ async fn services(
 /// for listings, and its clients request them whenever a search form opens.
 async fn recent_names(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     of: NamesOf,
 ) -> Result<QueryOutcome<NamesReply>, QueryError> {
     let since = async |start| {
@@ -132,7 +131,7 @@ async fn service_names(
     state: &ReadState,
     context: &RequestContext,
 ) -> Result<QueryOutcome<BTreeSet<String>>, Failure> {
-    let found = recent_names(state, &context.tenant()?, NamesOf::Services).await?;
+    let found = recent_names(state, &context.view()?, NamesOf::Services).await?;
     let service = |name| match name {
         Name::Service(name) => Some(name),
         _ => None,
@@ -147,7 +146,7 @@ async fn operations_of(
     service: &str,
 ) -> Result<QueryOutcome<Vec<(String, u8)>>, Failure> {
     let of = NamesOf::Operations { service: service.to_owned() };
-    let found = recent_names(state, &context.tenant()?, of).await?;
+    let found = recent_names(state, &context.view()?, of).await?;
     let pair = |name| match name {
         Name::Operation { name, kind } => Some((name, kind)),
         _ => None,
@@ -185,7 +184,7 @@ async fn operations(
 /// Searches for traces and fetches them. Returns their ids, newest first, and their spans.
 async fn search_whole(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     request: SearchRequest,
 ) -> Result<(Vec<[u8; 16]>, QueryOutcome<Traces>), QueryError> {
     let QueryOutcome { value, incomplete, .. } = execute::traceql::search(state, tenant, request).await?;
@@ -202,7 +201,7 @@ async fn find_traces(
     Extension(context): Extension<RequestContext>,
     params: Params,
 ) -> Result<Response, JaegerError> {
-    let tenant = context.tenant()?;
+    let tenant = context.view()?;
     match traces_query(&params, state.env.clock.now_unix_nanos())? {
         TracesQuery::Find(request) => {
             let (ids, whole) = search_whole(&state, &tenant, request).await?;
@@ -230,7 +229,7 @@ async fn get_trace(
 ) -> Result<Response, JaegerError> {
     let trace_id = traces::trace_id(&trace_id)?;
     let time = time_of_trace(&params)?;
-    let found = execute::traceql::by_id(&state, &context.tenant()?, [trace_id].into(), time).await?;
+    let found = execute::traceql::by_id(&state, &context.view()?, [trace_id].into(), time).await?;
     if !found.value.contains_key(&trace_id) {
         return Err(Failure::of_missing_trace(&found.incomplete).into());
     }
@@ -243,7 +242,7 @@ async fn dependencies(
     params: Params,
 ) -> Result<Response, JaegerError> {
     let time = dependencies_time(&params, state.env.clock.now_unix_nanos())?;
-    let found = execute::service_totals::calls_between_services(&state, &context.tenant()?, time).await?;
+    let found = execute::service_totals::calls_between_services(&state, &context.view()?, time).await?;
     let links: Vec<DependencyLink> = found
         .value
         .iter()

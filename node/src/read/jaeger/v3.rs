@@ -107,8 +107,7 @@ async fn summaries(
     params: Params,
 ) -> Result<Response, GatewayError> {
     let found =
-        execute::traceql::search(&state, &context.tenant()?, search_request(&with_camel_case(params))?)
-            .await?;
+        execute::traceql::search(&state, &context.view()?, search_request(&with_camel_case(params))?).await?;
     state.env.tasks.blocking(move || list("summaries", found.value.traces.iter().map(summary), &found)).await
 }
 
@@ -119,7 +118,7 @@ async fn find_traces(
 ) -> Result<Response, GatewayError> {
     let params = with_camel_case(params);
     let is_raw = flag(&params, "query.rawTraces")?;
-    let (ids, found) = search_whole(&state, &context.tenant()?, search_request(&params)?).await?;
+    let (ids, found) = search_whole(&state, &context.view()?, search_request(&params)?).await?;
     state.env.tasks.blocking(move || traces_response(&ids, found, is_raw)).await
 }
 
@@ -137,7 +136,7 @@ async fn get_trace(
     if start >= end {
         return Err(QueryError::bad("startTime must not be after endTime").into());
     }
-    let found = execute::traceql::by_id(&state, &context.tenant()?, [id].into(), start..end).await?;
+    let found = execute::traceql::by_id(&state, &context.view()?, [id].into(), start..end).await?;
     state.env.tasks.blocking(move || traces_response(&[id], found, is_raw)).await
 }
 
@@ -147,7 +146,7 @@ async fn dependencies(
     params: Params,
 ) -> Result<Response, GatewayError> {
     let time = required_time(&with_camel_case(params), "startTime", "endTime")?;
-    let found = execute::service_totals::calls_between_services(&state, &context.tenant()?, time).await?;
+    let found = execute::service_totals::calls_between_services(&state, &context.view()?, time).await?;
     let links = found.value.iter().map(|((parent, child), calls)| {
         json!({ "parent": parent, "child": child, "callCount": calls.to_string() })
     });

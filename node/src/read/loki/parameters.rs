@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use axum::extract::{FromRequest, Request};
-use oteld_columnar::model::Tenant;
 use oteld_env::Tasks;
 use oteld_query::QueryError;
 use oteld_query::logql::{Direction, Matcher, parse_selector};
@@ -13,7 +12,7 @@ use super::time::{parse_step, parse_time};
 use crate::parameters::{Dialect, ParameterList};
 use crate::read::leaf_client::ReadState;
 use crate::read::profile::record_form;
-use crate::tenancy::RequestContext;
+use crate::tenancy::{RequestContext, TenantView};
 
 /// Header with which clients request structured metadata and parsed labels separately from stream labels.
 const ENCODING_FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
@@ -28,7 +27,7 @@ pub(super) const LABELS_SINCE_NANOS: u64 = 6 * HOUR_NANOS;
 
 /// Parameters and relevant headers of a Loki API request.
 pub(super) struct Parameters {
-    pub(super) tenant: Tenant,
+    pub(super) tenant: TenantView,
     /// True when the client sent `categorize-labels`.
     pub(super) categorized: bool,
     now_unix_nano: u64,
@@ -41,7 +40,7 @@ impl FromRequest<ReadState> for Parameters {
 
     async fn from_request(request: Request, state: &ReadState) -> Result<Self, LokiError> {
         let tenant = RequestContext::of(request.extensions())
-            .tenant()
+            .view()
             .map_err(|error| LokiError::bad(error.to_string()))?;
         let flags = request.headers().get(ENCODING_FLAGS_HEADER).and_then(|flags| flags.to_str().ok());
         let categorized =

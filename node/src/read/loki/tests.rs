@@ -19,6 +19,7 @@ use tower::ServiceExt;
 use super::*;
 use crate::parameters::tests::{FORM, JSON, request};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses};
+use crate::tenancy::TenantView;
 
 /// Timestamp of the first test row in Unix seconds: 2020-05-07T22:07:01Z.
 const BASE: u64 = 1_588_889_221;
@@ -34,7 +35,7 @@ struct Leaves {
 impl LeafClient for Leaves {
     async fn query(
         &self,
-        tenant: &Tenant,
+        tenant: &TenantView,
         request: LeafRequest,
         _: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
@@ -53,7 +54,7 @@ impl LeafClient for Leaves {
             let budget = ScanBudget::unlimited();
             let context = LeafContext {
                 scan: &self.rows,
-                tenant: tenant.clone(),
+                tenant: Tenant::new(tenant.name()),
                 shards: Arc::new(BTreeSet::from([shard])),
                 budget: &budget,
                 limits: &limits,

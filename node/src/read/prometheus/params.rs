@@ -3,7 +3,6 @@
 
 use axum::extract::{FromRequest, Request};
 use chrono::DateTime;
-use oteld_columnar::model::Tenant;
 use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::promql::{Matcher, parse_selector};
 use oteld_query::{Limits, QueryError};
@@ -13,7 +12,7 @@ use crate::parameters::{Dialect, ParameterList};
 use crate::read::execute::result_cache::is_bypassed;
 use crate::read::leaf_client::LeafOptions;
 use crate::read::profile::record_form;
-use crate::tenancy::RequestContext;
+use crate::tenancy::{RequestContext, TenantView};
 
 /// Largest accepted magnitude of a timestamp or duration in milliseconds; far beyond any sample's timestamp.
 const TIME_MS_MAX: f64 = 1e17;
@@ -21,7 +20,7 @@ const TIME_MS_MAX: f64 = 1e17;
 /// The parameters of a request, and its tenant.
 #[derive(Debug)]
 pub(super) struct Params {
-    pub(super) tenant: Tenant,
+    pub(super) tenant: TenantView,
     list: ParameterList,
 }
 
@@ -30,7 +29,7 @@ impl<S: Send + Sync> FromRequest<S> for Params {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         let tenant = RequestContext::of(request.extensions())
-            .tenant()
+            .view()
             .map_err(|error| ApiError::bad_data(error.to_string()))?;
         let list = ParameterList::of_request(request, Dialect::Prometheus).await;
         let list = list.map_err(|error| ApiError::bad_data(error.to_string()))?;

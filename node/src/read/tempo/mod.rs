@@ -100,7 +100,7 @@ async fn trace_response(
 ) -> Result<Response, TempoError> {
     let trace_id = traces::trace_id(trace_id)?;
     let time = search::time(&params)?;
-    let mut found = execute::traceql::by_id(state, &context.tenant()?, [trace_id].into(), time).await?;
+    let mut found = execute::traceql::by_id(state, &context.view()?, [trace_id].into(), time).await?;
     let incomplete = found.incomplete.clone();
     let rows = found.value.remove(&trace_id).ok_or_else(|| Failure::of_missing_trace(&incomplete))?;
     let response =
@@ -178,7 +178,7 @@ async fn search(
     params: Params,
 ) -> Result<Response, TempoError> {
     let request = read(&state, &params, search::search_request).await?;
-    let found = execute::traceql::search(&state, &context.tenant()?, request).await?;
+    let found = execute::traceql::search(&state, &context.view()?, request).await?;
     let respond = move || {
         let response =
             json_response(&search::response(&found, params.get("q").is_some()), found.budget.clone())?;
@@ -195,7 +195,7 @@ async fn names(
 ) -> Result<QueryOutcome<NamesReply>, TempoError> {
     match request {
         Some(request) => {
-            Ok(execute::traceql::names(state, &context.tenant()?, request, tags::limit(params)?).await?)
+            Ok(execute::traceql::names(state, &context.view()?, request, tags::limit(params)?).await?)
         }
         None => Ok(QueryOutcome::default()),
     }
@@ -256,7 +256,7 @@ async fn metrics(
     let options =
         LeafOptions { bypasses_cache: is_bypassed(params.get("nocache")), ..LeafOptions::default() };
     let found =
-        execute::traceql::metrics_or_estimate(&state, &context.tenant()?, options, execution, cacheable)
+        execute::traceql::metrics_or_estimate(&state, &context.view()?, options, execution, cacheable)
             .await?;
     let is_empty = found.value.series.is_empty() || !found.value.has_spans;
     let incomplete = found.incomplete.clone();

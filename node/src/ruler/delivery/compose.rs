@@ -23,6 +23,7 @@ use crate::read::api::clues::{convert_symptom, find_clues};
 use crate::ruler::links::Links;
 use crate::ruler::scheduler::Queue;
 use crate::ruler::{Ruler, timestamp};
+use crate::tenancy::TenantView;
 
 /// A notification is late by at most this much because of its clues.
 const CLUES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -216,7 +217,7 @@ impl Ruler {
         let clues = match timeout(CLUES_TIMEOUT, self.scheduler.acquire(&queue)).await {
             Ok(_permit) => {
                 let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
-                let tenant = Tenant::new(tenant);
+                let tenant = TenantView::whole(Tenant::new(tenant));
                 let search = Box::pin(find_clues(&self.data.read, &tenant, subject, window, time_left));
                 Priority::Query.scope(search).await.unwrap_or_else(|error| failed(error.message))
             }

@@ -20,6 +20,9 @@ pub struct CreateToken {
     pub tenant: Option<String>,
     pub all_tenants: bool,
     pub scopes: BTreeSet<Scope>,
+    /// If there are any, the token reads only the rows that one of them selects, such as `{k8s_namespace_name="shop"}`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub selectors: Vec<String>,
     /// If absent, the token does not expire.
     pub lifetime_seconds: Option<NonZeroU32>,
 }

@@ -17,6 +17,7 @@ use thiserror::Error;
 
 const PREFIX: &str = "oteld_";
 const NAME_BYTES_MAX: usize = 200;
+const SELECTOR_BYTES_MAX: usize = 2 << 10;
 
 /// A class of requests that credentials can permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -131,6 +132,9 @@ pub struct Grant {
     /// If absent, the token is valid for every tenant.
     pub tenant: Option<String>,
     pub scopes: BTreeSet<Scope>,
+    /// If there are any, the token reads only the rows that one of them selects, such as `{k8s_namespace_name="shop"}`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selectors: Vec<String>,
     pub created_unix_seconds: u64,
     /// If absent, the token does not expire.
     pub expires_unix_seconds: Option<u64>,
@@ -145,6 +149,10 @@ pub enum GrantError {
     NoScopes,
     #[error("the {0} scope covers the whole cluster, so the token cannot have a `tenant`")]
     ClusterScope(Scope),
+    #[error("selectors restrict only queries, so the token can have only the read scope")]
+    RestrictedScope,
+    #[error("`selectors` must have at most {SELECTOR_BYTES_MAX} bytes together")]
+    LongSelectors,
 }
 
 impl Grant {
@@ -155,6 +163,12 @@ impl Grant {
         }
         if self.scopes.is_empty() {
             return Err(GrantError::NoScopes);
+        }
+        if !self.selectors.is_empty() && self.scopes != [Scope::Read].into() {
+            return Err(GrantError::RestrictedScope);
+        }
+        if self.selectors.iter().map(String::len).sum::<usize>() > SELECTOR_BYTES_MAX {
+            return Err(GrantError::LongSelectors);
         }
         match self.scopes.iter().find(|scope| self.tenant.is_some() && !scope.is_per_tenant()) {
             Some(scope) => Err(GrantError::ClusterScope(*scope)),
@@ -172,6 +186,20 @@ impl Grant {
 pub struct Token {
     pub hash: TokenHash,
     pub grant: Grant,
+}
+
+impl Token {
+    /// The hash covers the selectors. If version 0.1.0 copies the token, as in a backup, it drops them, which must make the
+    /// token invalid and not unrestricted.
+    pub fn new(secret: &Secret, grant: Grant) -> Self {
+        Token { hash: hash_with_selectors(secret, &grant.selectors), grant }
+    }
+}
+
+fn hash_with_selectors(secret: &Secret, selectors: &[String]) -> TokenHash {
+    let chain =
+        |TokenHash(key), selector: &String| TokenHash(blake3::keyed_hash(&key, selector.as_bytes()).into());
+    selectors.iter().fold(secret.hash(), chain)
 }
 
 /// The reason why a token is not accepted.
@@ -239,7 +267,9 @@ impl Tokens {
         match self.by_id.get(&id) {
             None if id > self.last_id => Err(TokenError::TooNew),
             None => Err(TokenError::Revoked(id)),
-            Some(token) if token.hash != secret.hash() => Err(TokenError::Unknown),
+            Some(token) if token.hash != hash_with_selectors(secret, &token.grant.selectors) => {
+                Err(TokenError::Unknown)
+            }
             Some(token) if token.grant.is_expired(now_unix_seconds) => Err(TokenError::Expired(id)),
             Some(token) => Ok((id, &token.grant)),
         }
@@ -258,9 +288,27 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn token_is_invalid_without_its_selectors() {
+        let mut tokens = Tokens::default();
+        let (id, secret) = tokens.next(7, [1, 2]);
+        let (name, tenant, created_unix_seconds, expires_unix_seconds) = Default::default();
+        let selectors = vec![r#"{team="shop"}"#.to_owned()];
+        let scopes = [Scope::Read].into();
+        let grant = Grant { name, tenant, scopes, selectors, created_unix_seconds, expires_unix_seconds };
+        let editor = Grant { scopes: [Scope::Read, Scope::Edit].into(), ..grant.clone() };
+        assert_eq!([&grant, &editor].map(Grant::validate), [Ok(()), Err(GrantError::RestrictedScope)]);
+        tokens.last_id = id;
+        tokens.by_id.insert(id, Token::new(&secret, grant));
+        tokens.verify(Some(7), &secret, 0).unwrap();
+        tokens.by_id.get_mut(&id).unwrap().grant.selectors.clear();
+        assert_eq!(tokens.verify(Some(7), &secret, 0), Err(TokenError::Unknown));
+    }
+
     fn issued() -> (Tokens, Secret) {
         let (id, secret) = Tokens::default().next(7, [11, 13]);
         let grant = Grant {
+            selectors: Vec::new(),
             name: String::new(),
             tenant: None,
             scopes: [Scope::Read].into(),

@@ -40,6 +40,12 @@ pub const SPAN_DURATION: &str = "traces_spanmetrics_duration_milliseconds";
 pub const INTERNAL_ROOT_CALLS: &str = "traces_internal_root_calls_total";
 pub const INTERNAL_ROOT_DURATION: &str = "traces_internal_root_duration_milliseconds";
 
+/// Returns whether a series name belongs to a metric of the statistics.
+pub fn is_statistics_name(name: &str) -> bool {
+    let measures = Signal::ALL.into_iter().flat_map(Measure::of);
+    measures.flat_map(|measure| measure.metrics()).any(|(metric, ..)| name.starts_with(metric))
+}
+
 impl Measure {
     /// Returns the measures that are computed from a signal.
     pub(super) fn of(signal: Signal) -> &'static [Measure] {

@@ -14,7 +14,7 @@ use oteld_api::prompb::{
     BucketSpan, Histogram, Label, LabelMatcher, Query, ReadRequest, SAMPLES, STREAMED_CHUNKS, Sample,
     TimeSeries,
 };
-use oteld_columnar::model::{ResetHint, Tenant};
+use oteld_columnar::model::ResetHint;
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
@@ -26,7 +26,7 @@ use crate::read::execute::merge;
 use crate::read::execute::promql::read_samples;
 use crate::read::json_body::charged_body;
 use crate::read::leaf_client::ReadState;
-use crate::tenancy::RequestContext;
+use crate::tenancy::{RequestContext, TenantView};
 
 /// The limit of a decompressed request.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ pub(super) async fn read(
     extensions: Extensions,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let tenant = RequestContext::of(&extensions).tenant();
+    let tenant = RequestContext::of(&extensions).view();
     let tenant = tenant.map_err(|error| ApiError::bad_data(error.to_string()))?;
     let ReadRequest { queries, accepted_response_types } = decode(&body)?;
     if prefers_chunks(&accepted_response_types)? {
@@ -48,7 +48,7 @@ pub(super) async fn read(
 
 async fn respond_with_samples(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     queries: Vec<Query>,
 ) -> Result<Response, ApiError> {
     let budget = state.leaf_client.budget(tenant);

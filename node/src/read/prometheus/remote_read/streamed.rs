@@ -7,7 +7,6 @@ use crc_fast::{CrcAlgorithm, checksum};
 use http::header::CONTENT_TYPE;
 use oteld_api::chunks::{CHUNK_SAMPLES_MAX, float_chunks, histogram_chunks};
 use oteld_api::prompb::{Chunk, ChunkedReadResponse, ChunkedSeries, Query};
-use oteld_columnar::model::Tenant;
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
 use oteld_query::QueryError;
@@ -21,6 +20,7 @@ use crate::read::execute::promql::read_samples;
 use crate::read::json_body::charged_body;
 use crate::read::leaf_client::ReadState;
 use crate::read::prometheus::error::ApiError;
+use crate::tenancy::TenantView;
 
 const MEDIA_TYPE: &str = "application/x-streamed-protobuf; proto=prometheus.ChunkedReadResponse";
 
@@ -33,7 +33,7 @@ const FRAME_HEADER_BYTES_MAX: usize = 14;
 
 pub(super) async fn respond(
     state: &ReadState,
-    tenant: &Tenant,
+    tenant: &TenantView,
     queries: Vec<Query>,
 ) -> Result<Response, ApiError> {
     let budget = state.leaf_client.budget(tenant);

@@ -1,0 +1,99 @@
+//! Restricts a query to the rows that some selectors permit (`docs/adr/0090-restricted-views.md`).
+//!
+//! Invariant: the reply to a restricted request equals that of a store that has only the permitted rows, and no service
+//! statistics. The engines know nothing about it, because [`RestrictedScan`] hides the other rows from them.
+
+mod filter;
+mod scan;
+
+use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
+use serde::{Deserialize, Serialize};
+
+use self::filter::Filter;
+use self::scan::RestrictedScan;
+use crate::dispatch::{LeafCaches, LeafReply, LeafRequest, leaf};
+
+/// The rows that a caller may read. The default permits all.
+///
+/// It has one policy for each party that restricts the caller, such as its token and a proxy. A row must satisfy every
+/// policy, and satisfies one if any of its selectors matches. A selector has label matchers in braces, such as
+/// `{k8s_namespace_name="shop"}`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restriction {
+    policies: Vec<Vec<String>>,
+}
+
+impl Restriction {
+    /// Adds a policy. Without selectors, it permits no row.
+    #[must_use]
+    pub fn and_any_of(mut self, selectors: Vec<String>) -> Self {
+        self.policies.push(selectors);
+        self
+    }
+
+    pub fn permits_all(&self) -> bool {
+        self.policies.is_empty()
+    }
+
+    /// # Errors
+    /// If a selector is invalid. Every request with this restriction would then fail.
+    pub fn check(&self, limits: &Limits) -> Result<(), QueryError> {
+        Filter::compile(&self.policies, limits).map(drop)
+    }
+
+    /// Same as [`LeafCaches::execute`], for the permitted rows.
+    ///
+    /// # Errors
+    /// Also if a selector is invalid, or if the request cannot be restricted.
+    pub fn execute(
+        &self,
+        caches: &LeafCaches,
+        context: &LeafContext<'_>,
+        request: &LeafRequest,
+    ) -> Result<LeafReply, QueryError> {
+        // The coverage only tells the planner which days have rollups.
+        if self.permits_all() || matches!(request, LeafRequest::Coverage(_)) {
+            return caches.execute(context, request);
+        }
+        if !reads_only_rows(request) {
+            return Err(QueryError::new(
+                QueryErrorKind::NotSupported,
+                "this request cannot be restricted by a selector",
+            ));
+        }
+        let filter = Filter::compile(&self.policies, context.limits)?;
+        let scan = RestrictedScan { inner: context.scan, filter: &filter };
+        // The caches are derived from all rows, and must not learn of only some.
+        leaf(&LeafContext { scan: &scan, ..context.clone() }, request)
+    }
+}
+
+/// Returns whether a request reveals nothing but rows. A new request is refused until it is listed here.
+fn reads_only_rows(request: &LeafRequest) -> bool {
+    use LeafRequest::*;
+    let is_metrics = matches!(request, Samples(_) | Catalog(_) | Exemplars(_) | Cardinality(_));
+    let is_logs =
+        matches!(request, LogEntries(_) | LogSamples(_) | LogStreams(_) | LogVolumes(_) | Patterns(_));
+    let is_traces = matches!(
+        request,
+        Search(_)
+            | Traces(_)
+            | Names(_)
+            | Dependencies(_)
+            | SpanMetrics(_)
+            | Compare(_)
+            | Similar(_)
+            | Operations(_)
+    );
+    let is_errors = matches!(request, Errors(_) | Exceptions(_) | SpanErrors(_) | LogErrors(_));
+    let is_statistics = matches!(
+        request,
+        Fingerprints(_) | Checkpoints(_) | Counts(_) | Stored(_) | Compute(_) | Links(_) | LinkedCalls(_)
+    );
+    is_metrics
+        || is_logs
+        || is_traces
+        || is_errors
+        || is_statistics
+        || matches!(request, TraceIds(_) | Export(_) | Versions(_))
+}
