@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
+use http::StatusCode;
 use http::header::CACHE_CONTROL;
 use oteld_api::profile::{EXPLAIN_HEADER, QueryProfile, StageTime};
 use serde_json::Value;
@@ -14,6 +15,8 @@ use tokio::time::Instant;
 
 use crate::read::profile::Recorder;
 use crate::read::slow_log::SlowLog;
+use crate::rejection::reject;
+use crate::tenancy::{RequestContext, TenantError};
 
 /// Maximum number of bytes of an error response that are searched for its message.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
@@ -21,6 +24,11 @@ const ERROR_BYTES_MAX: usize = 64 * 1024;
 /// Records the request's profile for the slow query log and for [`EXPLAIN_HEADER`].
 pub(super) async fn profiled(State(log): State<Arc<SlowLog>>, request: Request, next: Next) -> Response {
     let explain = request.headers().get(EXPLAIN_HEADER).is_some_and(|value| value == "true");
+    // The pages that a scan skips would reveal what hidden rows contain.
+    if explain && let Err(error @ TenantError::Restricted) = RequestContext::of(request.extensions()).tenant()
+    {
+        return reject(request, StatusCode::BAD_REQUEST, &format!("cannot explain the query: {error}")).await;
+    }
     let recorder = Recorder::default();
     let started = Instant::now();
     // On cancellation the handler is dropped before the entry, so the entry sees the handler's timers.

@@ -33,8 +33,8 @@ const SERVICES: [(&str, &str); 5] =
     [("shop", "web"), (HIDDEN, "bank-ledger"), ("shop", "cart"), (HIDDEN, "cart"), ("", "legacy")];
 const TRACES: u64 = 150;
 /// The fields that depend on the work that a query took, or on the current time.
-const VOLATILE_FIELDS: [&str; 6] =
-    ["stats", "inspectedBytes", "scanned_minutes", "minTime", "maxTime", "rate"];
+const VOLATILE_FIELDS: [&str; 7] =
+    ["stats", "inspectedBytes", "inspectedTraces", "scanned_minutes", "minTime", "maxTime", "rate"];
 
 /// The items of one signal and resource.
 struct Batch {
@@ -340,6 +340,19 @@ async fn selectors_and_label_policies_never_grant_more() {
         "only the read scope",
     )
     .await;
+    // The cost of a query shows whether hidden rows match it.
+    let get = |path: &str| server.request(Method::GET, path, &token);
+    let logs = r#"/loki/api/v1/query_range?query={service_name=~"bank.*"}"#;
+    responds(get(logs).header("x-oteld-explain", "true"), "cannot explain").await;
+    responds(get(logs), r#""totalLinesProcessed":0"#).await;
+    let traces = answer(get("/tempo/api/search?q={}")).await;
+    let metrics: Value = get("/tempo/api/search?q={}").send().await.unwrap().json().await.unwrap();
+    let inspected = ["inspectedTraces", "inspectedBytes"].map(|name| metrics["metrics"][name].to_string());
+    assert!(
+        traces.contains("cart") && !inspected.concat().contains(|c| ('1'..='9').contains(&c)),
+        "{inspected:?}"
+    );
+
     // An alert would read all rows.
     let rule = json!({ "language": "promql", "expr": "load" });
     let save = server.request(Method::PUT, "/api/v1/alert-rules/a", ADMIN_TOKEN).json(&rule);

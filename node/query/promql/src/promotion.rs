@@ -179,6 +179,11 @@ impl Promotion {
         self.complete(attribute_labels(series.attributes.iter(), naming), &series.resource, naming)
     }
 
+    /// Returns the labels that every OTLP series of a resource has, such as `job`.
+    pub fn labels_of(&self, resource: &Resource) -> Labels {
+        self.complete(Labels::default(), resource, Naming::OpenTelemetry)
+    }
+
     /// Adds the labels that `resource` contributes to the labels of attributes, and removes `__name__`.
     pub(super) fn complete(&self, mut labels: Labels, resource: &Resource, naming: Naming) -> Labels {
         let resource = self.resource_labels(resource);

@@ -3,12 +3,16 @@
 use std::cell::LazyCell;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
+use oteld_columnar::model::remote_write::Auxiliary;
 use oteld_columnar::model::{Resource, Scope, Series};
 use oteld_logql::view::label_name;
 use oteld_promql::promotion::Promotion;
-use oteld_promql::{Matchers, parse_selector};
+use oteld_promql::{Labels, Matchers, parse_selector};
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{Limits, QueryError};
+
+/// Each leaf request compiles them again.
+const REGEXES_MAX: usize = 32;
 
 /// One matcher of a selector.
 struct Condition {
@@ -17,11 +21,10 @@ struct Condition {
 }
 
 impl Condition {
-    /// Tests the attribute of `resource`; `None` if it has none. If several keys have the same label, all must match.
-    fn test(&self, resource: &Resource) -> Option<bool> {
-        let attributes = resource.attributes.iter().filter(|(key, _)| label_name(key) == self.label);
-        let values = attributes.map(|(_, value)| value_text(value)).filter(|value| !value.is_empty());
-        values.map(|value| self.matcher.matches_value(&value)).reduce(|all, each| all && each)
+    /// Tests the value of the label among `pairs`; `None` if it has none. If several keys have that label, all must match.
+    fn test<'a>(&self, pairs: impl Iterator<Item = (&'a str, impl AsRef<str>)>) -> Option<bool> {
+        let own = pairs.filter(|(key, value)| label_name(key) == self.label && !value.as_ref().is_empty());
+        own.map(|(_, value)| self.matcher.matches_value(value.as_ref())).reduce(|all, each| all && each)
     }
 }
 
@@ -35,6 +38,11 @@ pub(super) struct Filter {
 
 impl Filter {
     pub(super) fn compile(policies: &[Vec<String>], limits: &Limits) -> Result<Self, QueryError> {
+        if policies.iter().flatten().map(|text| text.matches('~').count()).sum::<usize>() > REGEXES_MAX {
+            return Err(QueryError::bad(format!(
+                "the access selectors have more than {REGEXES_MAX} regular expressions"
+            )));
+        }
         let compile_all = |texts: &Vec<String>| texts.iter().map(|text| compile(text, limits)).collect();
         Ok(Filter {
             policies: policies.iter().map(compile_all).collect::<Result<_, _>>()?,
@@ -44,9 +52,7 @@ impl Filter {
 
     /// Tests the resource of log records or spans. Their own attributes do not count.
     pub(super) fn permits_resource(&self, resource: &Resource) -> bool {
-        self.permits(|condition| {
-            condition.test(resource).unwrap_or_else(|| condition.matcher.matches_value(""))
-        })
+        self.permits(resource, || self.promotion.labels_of(resource))
     }
 
     /// The service statistics have no resource, but describe the spans of all resources.
@@ -54,17 +60,22 @@ impl Filter {
         *scope.name != *STATISTICS_SCOPE
     }
 
-    /// Tests the resource of a series, or else its label. The series of remote write have nearly all their attributes as labels.
+    /// The metadata of remote write describes the series of all senders, and has no labels.
     pub(super) fn permits_series(&self, series: &Series) -> bool {
-        let labels = LazyCell::new(|| self.promotion.series_labels(series));
-        let by_label = |condition: &Condition| condition.matcher.matches_value(labels.get(&condition.label));
         Self::permits_scope(&series.scope)
-            && self
-                .permits(|condition| condition.test(&series.resource).unwrap_or_else(|| by_label(condition)))
+            && Auxiliary::of(&series.metric) != Some(Auxiliary::Metadata)
+            && self.permits(&series.resource, || self.promotion.series_labels(series))
     }
 
-    fn permits(&self, holds: impl Fn(&Condition) -> bool) -> bool {
-        self.policies.iter().all(|selectors| selectors.iter().any(|selector| selector.iter().all(&holds)))
+    /// Tests the attributes of `resource`, or else the `labels`: remote write sends nearly all attributes as labels.
+    fn permits(&self, resource: &Resource, labels: impl FnOnce() -> Labels) -> bool {
+        let labels = LazyCell::new(labels);
+        let holds = |condition: &Condition| {
+            let attributes = resource.attributes.iter().map(|(key, value)| (key, value_text(value)));
+            let verdict = condition.test(attributes).or_else(|| condition.test(labels.iter()));
+            verdict.unwrap_or_else(|| condition.matcher.matches_value(""))
+        };
+        self.policies.iter().all(|selectors| selectors.iter().any(|selector| selector.iter().all(holds)))
     }
 }
 
@@ -102,6 +113,7 @@ fn compile(text: &str, limits: &Limits) -> Result<Selector, QueryError> {
 
 #[cfg(test)]
 mod tests {
+    use oteld_columnar::model::remote_write::untyped_metric;
     use oteld_columnar::model::{Metric, MetricKind, SeriesId};
 
     use super::*;
@@ -135,6 +147,8 @@ mod tests {
         for (policies, expected) in cases {
             assert_eq!(filter(policies).unwrap().permits_resource(&shop), expected, "{policies:?}");
         }
+        let of_job = resource(&[("service.name", "cart")]);
+        assert!(!filter(&[&[r#"{job!="cart"}"#]]).unwrap().permits_resource(&of_job));
         let ambiguous = resource(&[("a.b", "shop"), ("a_b", "bank")]);
         assert!(!filter(&[&[r#"{a_b="shop"}"#]]).unwrap().permits_resource(&ambiguous));
     }
@@ -159,6 +173,24 @@ mod tests {
         assert!(!permits(r#"{team!="bank"}"#, &[], &[("team", "bank")], ""));
         assert!(permits(r#"{job="cart"}"#, &[("service.name", "cart")], &[], ""));
         assert!(!permits(r#"{team!="bank"}"#, &[], &[], STATISTICS_SCOPE));
+    }
+
+    #[test]
+    fn remote_write_has_verbatim_labels_and_metadata_of_all_senders() {
+        let filter = filter(&[&[r#"{"k8s.namespace.name"!="bank"}"#]]).unwrap();
+        let permits = |metric: Metric, namespace: &str| {
+            let (resource, scope) = Default::default();
+            let attributes = [("k8s.namespace.name", namespace)].into_iter().collect();
+            filter.permits_series(&Series {
+                id: SeriesId(0),
+                resource,
+                scope,
+                metric: metric.into(),
+                attributes,
+            })
+        };
+        assert_eq!(["shop", "bank"].map(|namespace| permits(untyped_metric("m"), namespace)), [true, false]);
+        assert!(!permits(Auxiliary::Metadata.metric(), "shop"));
     }
 
     #[test]

@@ -211,7 +211,7 @@ impl LeafClient for FanOut {
     }
 
     fn floor_unix_nano(&self, tenant: &TenantView, signal: Signal) -> u64 {
-        self.view.state().floor(tenant.name(), signal)
+        self.view.state().storage_floor(tenant.name(), signal)
     }
 
     fn rollup_policy(&self, tenant: &TenantView) -> RollupPolicy {
@@ -261,6 +261,10 @@ impl LeafClient for FanOut {
         outcome?;
 
         let mut answer = execution.answer;
+        if !tenant.restriction().permits_all() {
+            // They depend on which hidden rows match the query.
+            (answer.rows_scanned, answer.bytes_scanned) = (0, 0);
+        }
         if self.view.lacks_shards() {
             answer.incomplete.push(
                 "the newest rows may be missing: this node has not received the new shard layout yet"

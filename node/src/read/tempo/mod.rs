@@ -178,7 +178,8 @@ async fn search(
     params: Params,
 ) -> Result<Response, TempoError> {
     let request = read(&state, &params, search::search_request).await?;
-    let found = execute::traceql::search(&state, &context.view()?, request).await?;
+    let mut found = execute::traceql::search(&state, &context.view()?, request).await?;
+    hide_if_restricted(&context, &mut found.value.inspected_traces);
     let respond = move || {
         let response =
             json_response(&search::response(&found, params.get("q").is_some()), found.budget.clone())?;
@@ -255,9 +256,10 @@ async fn metrics(
     let (cacheable, execution) = read(&state, &params, plan).await?;
     let options =
         LeafOptions { bypasses_cache: is_bypassed(params.get("nocache")), ..LeafOptions::default() };
-    let found =
+    let mut found =
         execute::traceql::metrics_or_estimate(&state, &context.view()?, options, execution, cacheable)
             .await?;
+    hide_if_restricted(&context, &mut found.value.inspected_traces);
     let is_empty = found.value.series.is_empty() || !found.value.has_spans;
     let incomplete = found.incomplete.clone();
     let estimate = found.value.sample.map(metrics::estimate_message);
@@ -266,4 +268,11 @@ async fn metrics(
     let respond = move || json_response(&metrics::response(found, is_range, with_bounds), budget);
     let response = list_response(state.env.tasks.blocking(respond).await?, is_empty, &incomplete)?;
     Ok(mark_partial(response, &Vec::from_iter(incomplete.into_iter().chain(estimate))))
+}
+
+/// The number of traces that a scan inspects depends on which hidden spans match the query.
+fn hide_if_restricted(context: &RequestContext, inspected_traces: &mut u64) {
+    if context.tenant().is_err() {
+        *inspected_traces = 0;
+    }
 }
