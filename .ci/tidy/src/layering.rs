@@ -168,6 +168,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("export", "selection"),
             ("usage", "deletion"),
             ("dispatch", "sampling semi_join deletion export usage"),
+            ("restriction", "dispatch"),
         ],
     ),
     (
@@ -200,8 +201,8 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
                 "ruler",
                 "config tls telemetry tenancy peers parameters rejection quota write read jobs derived",
             ),
-            ("derived", "cluster_view write read jobs admin"),
-            ("usage", "auth read admin jobs"),
+            ("derived", "tenancy cluster_view write read jobs admin"),
+            ("usage", "tenancy auth read admin jobs"),
             ("doctor", "read admin"),
             ("edit", "tenancy admin ruler"),
             ("alerting", "tenancy read admin ruler edit"),

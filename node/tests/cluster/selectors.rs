@@ -345,11 +345,10 @@ async fn selectors_and_label_policies_never_grant_more() {
     let logs = r#"/loki/api/v1/query_range?query={service_name=~"bank.*"}"#;
     responds(get(logs).header("x-oteld-explain", "true"), "cannot explain").await;
     responds(get(logs), r#""totalLinesProcessed":0"#).await;
-    let traces = answer(get("/tempo/api/search?q={}")).await;
-    let metrics: Value = get("/tempo/api/search?q={}").send().await.unwrap().json().await.unwrap();
-    let inspected = ["inspectedTraces", "inspectedBytes"].map(|name| metrics["metrics"][name].to_string());
+    let found: Value = get("/tempo/api/search?q={}").send().await.unwrap().json().await.unwrap();
+    let inspected = ["inspectedTraces", "inspectedBytes"].map(|name| found["metrics"][name].to_string());
     assert!(
-        traces.contains("cart") && !inspected.concat().contains(|c| ('1'..='9').contains(&c)),
+        found.to_string().contains("cart") && !inspected.concat().contains(|c| ('1'..='9').contains(&c)),
         "{inspected:?}"
     );
 
