@@ -147,25 +147,11 @@ impl Lead {
         let is_chosen = |group: &&ErrorGroup| {
             group.service == *logging_service && (!is_log || group.signature == evidence.subject)
         };
-        let is_estimate =
-            diagnosis.sample.is_some() && evidence.kind.counts_spans() && evidence.observed > 0.0;
-        let mut change = format!("{}{}", if is_estimate { "about " } else { "" }, describe_change(evidence));
-        let is_new_repetition =
-            |calls: &&RepeatedCalls| calls.is_new && calls.parent.service == suspect.service;
-        if let Some(calls) = diagnosis
-            .repeated_calls
-            .iter()
-            .find(is_new_repetition)
-            .filter(|_| evidence.kind == EvidenceKind::RequestLatency)
-        {
-            change +=
-                &format!("; it now calls {} up to {} times", first_line(&calls.child.name), calls.calls_max);
-        }
         let usual = diagnosis.baseline.observation.error_logs.groups.values();
         let key = |group: &ErrorGroup| (group.service.clone(), group.pattern.clone());
         Some(Lead {
             service: suspect.service.clone(),
-            change,
+            change: describe_cause(diagnosis, suspect, evidence),
             spans: SpanSelection::of(evidence),
             trace_id: evidence.example_trace_id,
             log: increases.iter().copied().find(is_chosen).map(latest_log),
@@ -212,6 +198,21 @@ fn latest_log(group: &ErrorGroup) -> LogClue {
         time: timestamp(group.last_unix_nano),
         line: first_line(&group.latest.message).to_owned(),
         query: error_logs(&group.service).query(),
+    }
+}
+
+/// Describes a change, says if its count is an estimate, and names the new repeated call of a slower request.
+fn describe_cause(diagnosis: &Diagnosis, suspect: &Suspect, evidence: &Evidence) -> String {
+    let change = describe_change(evidence);
+    if diagnosis.sample.is_some() && evidence.kind.counts_spans() && evidence.observed > 0.0 {
+        return format!("about {change}");
+    }
+    let mut repeated = diagnosis.repeated_calls.iter();
+    match repeated.find(|calls| calls.is_new && calls.parent.service == suspect.service) {
+        Some(RepeatedCalls { child, calls_max, .. }) if evidence.kind == EvidenceKind::RequestLatency => {
+            format!("{change}; it now calls {} up to {calls_max} times", first_line(&child.name))
+        }
+        _ => change,
     }
 }
 
