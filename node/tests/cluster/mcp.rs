@@ -219,7 +219,9 @@ async fn tools_answer_through_any_front_as_their_caller() {
 
     let logs = || call(front, "search_logs", &json!({}));
     assert!(text(logs().header("x-scope-orgid", "bank")).await.contains("no log lines at all"));
-    assert!(text(logs().header("x-prom-label-policy", "bank:a")).await.starts_with("error: the header"));
+    assert!(text(logs().header("x-loki-query-limits", "{}")).await.starts_with("error: the header"));
+    let refusal = text(logs().header("x-prom-label-policy", "bank:a")).await;
+    assert!(refusal.starts_with("error: X-Prom-Label-Policy has no selector"), "{refusal}");
     assert_eq!(logs().query(&[("extra_label", "a=b")]).send().await.unwrap().status(), 400);
     assert_eq!(logs().header("origin", "http://site.example").send().await.unwrap().status(), 403);
     assert_eq!(front.http.get(format!("{}/mcp", front.query)).send().await.unwrap().status(), 405);
