@@ -2,6 +2,7 @@
 
 use oteld_columnar::model::Signal;
 use oteld_columnar::scan::ScanBudget;
+use oteld_query_foundation::regexp::Budget;
 use oteld_query_foundation::timeline::{RangeQuery, Timeline};
 use oteld_query_foundation::{Limits, QueryError, QueryErrorKind};
 
@@ -114,6 +115,7 @@ impl MetricPlan {
 
 /// Parses, validates and plans a query. Fails if it is invalid, unsupported or exceeds `limits`.
 pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<Plan, QueryError> {
+    let _regexes = Budget::enter();
     match (parse::parse(text, limits.query_length_max)?, parameters.kind) {
         (Query::Logs(query), QueryTime::Range { start_unix_nano, end_unix_nano, .. }) => {
             validate_log_query(&query)?;
@@ -154,6 +156,7 @@ pub fn plan(text: &str, parameters: QueryParameters, limits: &Limits) -> Result<
 
 /// Finds the errors that the parser leaves to compilation, such as invalid patterns.
 pub(super) fn validate(query: Query) -> Result<(), QueryError> {
+    let _regexes = Budget::enter();
     match query {
         Query::Logs(query) => validate_log_query(&query),
         Query::Metric(expression) => {
@@ -165,6 +168,7 @@ pub(super) fn validate(query: Query) -> Result<(), QueryError> {
 }
 
 pub fn validate_log_query(query: &LogQuery) -> Result<(), QueryError> {
+    let _regexes = Budget::enter();
     let mut query = query.clone();
     query.subqueries().into_iter().for_each(|subquery| subquery.set_result([].into()));
     Pipeline::new(&query.stages).map(drop)

@@ -6,6 +6,7 @@
 
 mod harness;
 mod promql;
+mod regexes;
 mod coverage;
 mod analysis;
 mod logql;

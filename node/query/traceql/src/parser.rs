@@ -11,6 +11,7 @@ mod types;
 mod unfinished;
 
 use oteld_query_foundation::QueryError;
+use oteld_query_foundation::regexp::Budget;
 
 use super::ast::{Aggregation, Computed, Expr, Relation, SampleHint, Spanset, Stage, StructuralMode, Value};
 use super::lexer::{Position, Token, error_at, tokens};
@@ -53,6 +54,7 @@ struct Parser {
     unfinished: Option<usize>,
     /// The distinct metrics functions so far.
     aggregations: Vec<Aggregation>,
+    _regexes: Option<Budget>,
 }
 
 impl Parser {
@@ -63,13 +65,22 @@ impl Parser {
                 text.len()
             )));
         }
-        oteld_query_foundation::regexp::check_count(text)?;
-        Ok(Parser::new(tokens(text)?, text))
+        let regexes = Budget::of_query(text)?;
+        Ok(Parser { _regexes: Some(regexes), ..Parser::new(tokens(text)?, text) })
     }
 
     fn new(tokens: Vec<(Position, Token)>, text: &str) -> Self {
         let end = Position::START.after(text);
-        Parser { tokens, next: 0, end, depth: 0, deeper: 0, unfinished: None, aggregations: Vec::new() }
+        Parser {
+            tokens,
+            next: 0,
+            end,
+            depth: 0,
+            deeper: 0,
+            unfinished: None,
+            aggregations: Vec::new(),
+            _regexes: None,
+        }
     }
 
     fn peek(&self) -> Option<&Token> {

@@ -6,6 +6,7 @@
 //! a word start). Patterns are therefore parsed with Go's rules and translated to an unambiguous subset of
 //! the crate's syntax.
 
+mod budget;
 mod literals;
 mod search;
 
@@ -14,12 +15,10 @@ use std::fmt::Write;
 /// Escapes text, so that it matches only itself in both syntaxes.
 pub use regex::escape;
 
+pub use self::budget::Budget;
 pub use self::literals::sequence;
 pub use self::search::{Captures, Regex};
-use crate::{QueryError, QueryErrorKind};
-
-/// Maximum number of regular expressions in a query.
-const EXPRESSIONS_MAX: usize = 256;
+use crate::QueryError;
 
 /// Maximum number of large classes, such as `\pL` or `[\S\s]`, in an expression that ignores case. Folding the case of
 /// each takes milliseconds, and cannot be cancelled.
@@ -59,18 +58,6 @@ pub fn alternation(patterns: &[String]) -> Option<String> {
 /// Translates a Go pattern to a fully anchored pattern in the `regex` crate's syntax.
 pub fn whole_syntax(pattern: &str) -> Result<String, QueryError> {
     Ok(format!("^(?s:{})$", translated(pattern)?))
-}
-
-/// Fails with [`QueryErrorKind::Limit`] if the query has too many regular expressions. Bounds memory before
-/// any is compiled.
-pub fn check_count(query: &str) -> Result<(), QueryError> {
-    let count =
-        ["=~", "!~", "|~", "contains("].iter().map(|operator| query.matches(operator).count()).sum::<usize>();
-    if count <= EXPRESSIONS_MAX {
-        return Ok(());
-    }
-    let message = format!("the query has {count} regular expressions, the limit is {EXPRESSIONS_MAX}");
-    Err(QueryError::new(QueryErrorKind::Limit, message))
 }
 
 fn compile(pattern: &str, syntax: &str) -> Result<Regex, QueryError> {
@@ -120,6 +107,7 @@ fn translated(pattern: &str) -> Result<String, QueryError> {
             format!("expression too large: it ignores the case of over {FOLDED_CLASSES_MAX} large classes");
         return Err(syntax_error(&reason, pattern));
     }
+    budget::charge(pattern, &reader.out)?;
     Ok(reader.out)
 }
 

@@ -82,6 +82,11 @@ impl Regex {
         &self.syntax
     }
 
+    /// Returns the size of the automata, without the caches of searches.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.whole.memory_usage() + self.trimmed.as_ref().map_or(0, meta::Regex::memory_usage)
+    }
+
     /// Returns the same search in the terms of the skip indexes.
     pub fn substring_filter(&self) -> SubstringFilter {
         regex_syntax::parse(&self.syntax).map_or(SubstringFilter::Unknown, |hir| substring_filter(&hir))

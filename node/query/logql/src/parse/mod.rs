@@ -8,6 +8,7 @@ mod lexer;
 mod log;
 mod metric;
 
+use oteld_query_foundation::regexp::Budget;
 use oteld_query_foundation::{QueryError, QueryErrorKind};
 
 pub use self::log::BARE_STAGES;
@@ -52,6 +53,7 @@ struct Parser<'a> {
     next: usize,
     depth: usize,
     operators: usize,
+    _regexes: Budget,
 }
 
 impl<'a> Parser<'a> {
@@ -60,8 +62,8 @@ impl<'a> Parser<'a> {
             let message = format!("the query is {} bytes long, the limit is {length_max} bytes", text.len());
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         }
-        oteld_query_foundation::regexp::check_count(text)?;
-        Ok(Parser { text, tokens: lexer::tokens(text)?, next: 0, depth: 0, operators: 0 })
+        let regexes = Budget::of_query(text)?;
+        Ok(Parser { text, tokens: lexer::tokens(text)?, next: 0, depth: 0, operators: 0, _regexes: regexes })
     }
 
     fn peek(&self) -> &TokenKind {

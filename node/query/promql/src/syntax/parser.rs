@@ -1,7 +1,7 @@
 //! Parses expressions by precedence climbing. The limits on operators and nesting bound the depth of the tree, and
 //! therefore the stack of every pass over it.
 
-use oteld_query_foundation::regexp::check_count;
+use oteld_query_foundation::regexp::Budget;
 use oteld_query_foundation::{Limits, QueryError, QueryErrorKind};
 
 use super::super::ast::{Aggregation, Grouping, Matching, Operator, Side};
@@ -21,7 +21,7 @@ const RESERVED_WORDS: [&str; 6] = ["bool", "on", "ignoring", "group_left", "grou
 /// [`super::is_quick_to_plan`].
 pub(crate) fn parse(query: &str, limits: &Limits) -> Result<Expr, QueryError> {
     check_limit(query.len(), limits.query_length_max, "bytes")?;
-    check_count(query)?;
+    let _budget = Budget::of_query(query)?;
     let mut parser = Parser { tokens: &tokenize(query)?, operators: 0, depth: 0 };
     let expr = parser.binary(0)?;
     match parser.peek().kind {

@@ -1,0 +1,39 @@
+//! Tests the limit on the regular expressions of a query, which exist before its memory budget.
+
+use oteld_query::{Limits, QueryError, QueryErrorKind, logql, promql, traceql};
+
+/// Parses a query with `count` copies of a pattern in each language.
+fn parse_all(pattern: &str, count: usize) -> [Result<(), QueryError>; 4] {
+    let limits = Limits::default();
+    let length_max = limits.query_length_max;
+    let matchers = vec![format!("a=~`{pattern}`"); count].join(",");
+    let filters = format!("|~ `{pattern}`").repeat(count);
+    let plan = |text: &str| {
+        let kind = logql::QueryTime::Range { start_unix_nano: 0, end_unix_nano: 1, step_nanos: 1 };
+        logql::plan(
+            text,
+            logql::QueryParameters { kind, limit: 1, direction: logql::Direction::Backward },
+            &limits,
+        )
+    };
+    let conditions = vec![format!("name =~ `{pattern}`"); count].join(" || ");
+    [
+        promql::parse_selector(&format!("{{{matchers}}}"), &limits).map(drop),
+        plan(&format!("{{{matchers}}}")).map(drop),
+        plan(&format!("{{a=`b`}} {filters}")).map(drop),
+        traceql::parse(&format!("{{ {conditions} }}"), length_max).map(drop),
+    ]
+}
+
+#[test]
+fn regular_expressions_of_a_query_have_a_total_size() {
+    for parsed in parse_all(r"\pL{10}", 60) {
+        let error = parsed.unwrap_err();
+        assert!(error.message.contains("compile to more than 16 MiB"), "{error}");
+        assert!(matches!(error.kind, QueryErrorKind::Limit | QueryErrorKind::BadQuery));
+    }
+    // The next queries of the thread start from zero.
+    for (pattern, count) in [(r"\pL{10}", 2), ("[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{12}", 50)] {
+        parse_all(pattern, count).into_iter().for_each(Result::unwrap);
+    }
+}
