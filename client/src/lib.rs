@@ -56,6 +56,7 @@ use oteld_api::admin::{
 use oteld_api::data::PARTIAL_RESPONSE_PARAMETER;
 use oteld_api::profile::{EXPLAIN_HEADER, QueryProfile};
 pub use oteld_api::rules::QueryLanguage as Language;
+use oteld_types::widths::TenantWidths;
 
 /// HTTP client for one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -194,7 +195,12 @@ impl Client {
     }
 
     pub async fn change_shard_count(&self, shards: u32) -> Result<ChangeResponse, ClientError> {
-        self.post(admin::LAYOUTS_PATH, &ChangeShardCount { shards }).await
+        self.post(admin::LAYOUTS_PATH, &ChangeShardCount { shards: Some(shards), widths: None }).await
+    }
+
+    /// Replaces the widths of all tenants, for future data.
+    pub async fn change_widths(&self, widths: TenantWidths) -> Result<ChangeResponse, ClientError> {
+        self.post(admin::LAYOUTS_PATH, &ChangeShardCount { shards: None, widths: Some(widths) }).await
     }
 
     pub async fn storage(&self) -> Result<Vec<StorageStatus>, ClientError> {

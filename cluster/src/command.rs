@@ -11,6 +11,7 @@ use bytes::Bytes;
 use oteld_types::policy::{HashKey, TenantPolicy, Token, TokenId, TokenOrigin};
 use oteld_types::sampling::{Factors, Policy, TailCounts, TailPolicy};
 use oteld_types::tombstone::{Deletion, Tombstone};
+use oteld_types::widths::TenantWidths;
 use oteld_types::{
     ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
 };
@@ -78,10 +79,16 @@ pub enum Command {
         lost: String,
     },
 
-    /// Changes the shard count by adding a layout: a new set of shards that stores all time windows starting
+    /// Changes the shard count or the widths by adding a layout: a new set of shards that stores all time windows starting
     /// at `from`. Its shard `i` gets the replica set `sets[i]`. `expect` must equal the current total number
     /// of shards.
-    ChangeShardCount { from: Window, expect: u32, sets: Vec<Vec<(NodeId, ReplicaId)>> },
+    ChangeShardCount {
+        from: Window,
+        expect: u32,
+        sets: Vec<Vec<(NodeId, ReplicaId)>>,
+        #[serde(default, skip_serializing_if = "TenantWidths::is_unset")]
+        widths: TenantWidths,
+    },
 
     /// Completes a shard count change: enables writes to the new shards, which store time windows starting at
     /// `from`. `told` lists, for each shard of the previous layout, the replicas that have acknowledged the

@@ -169,6 +169,7 @@ mod tests {
             shards: 32,
             expected_storage_nodes: 3,
             split_version: 1,
+            widths: Default::default(),
             ..Settings::default()
         };
         apply(

@@ -86,6 +86,7 @@ fn commands() -> Vec<Command> {
         shards: 2,
         expected_storage_nodes: 3,
         split_version: 1,
+        widths: Default::default(),
         retention_seconds: [(Signal::Logs, 86_400)].into(),
     };
     let mut commands = vec![Command::InitCluster {
@@ -109,7 +110,12 @@ fn commands() -> Vec<Command> {
         },
         Command::StartMove { shard: Shard(1), expect: Epoch(1), id: MoveId(22), new: set([1, 2, 4]) },
         Command::CancelMove { shard: Shard(1), expect: Epoch(2), id: MoveId(22) },
-        Command::ChangeShardCount { from: Window(250_000), expect: 2, sets: vec![set([1, 2, 4]); 3] },
+        Command::ChangeShardCount {
+            from: Window(250_000),
+            expect: 2,
+            sets: vec![set([1, 2, 4]); 3],
+            widths: Default::default(),
+        },
         Command::Each {
             commands: vec![Command::OpenShards {
                 from: Window(250_000),

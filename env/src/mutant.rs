@@ -146,6 +146,8 @@ pub const ALL: &[Mutant] = &[
         "a leaf returns rows that may not be on a quorum of replicas yet"),
     planted("tenant-not-in-scope", "P2", "P2",
         "a leaf returns the default tenant's rows to every tenant"),
+    planted("selector-lost-in-retries", "P3", "P3",
+        "after a storage node fails, the request to the next one lacks the caller's selectors"),
     planted("failed-leaf-counted-as-empty", "P5", "R4",
         "an unreachable storage node is treated as having returned no rows"),
     planted("partial-flag-swallowed", "P5", "R4",

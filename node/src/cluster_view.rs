@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, ShardMap};
-use oteld_cluster::state::{ClusterState, ShardLayout};
-use oteld_columnar::model::{Split, Splits};
+use oteld_cluster::state::ClusterState;
+use oteld_columnar::model::{Split, Splits, Tenant};
 use oteld_env::Env;
 use oteld_rpc::node::Refusal;
 use oteld_types::{ClusterId, NodeId, ReplicaId, Shard, Window};
@@ -67,9 +67,14 @@ impl ClusterView {
         self.state.borrow().cluster
     }
 
-    /// The rules that map rows to shards; `None` until shards have been assigned to nodes.
-    pub fn splits(&self) -> Option<Splits> {
-        splits(&self.state.borrow())
+    /// Returns whether the shards have been assigned to nodes.
+    pub fn has_shards(&self) -> bool {
+        !self.state.borrow().shards.is_empty()
+    }
+
+    /// The rules that map a tenant's rows to shards; `None` until shards have been assigned to nodes.
+    pub fn splits(&self, tenant: &Tenant) -> Option<Splits> {
+        splits(&self.state.borrow(), tenant)
     }
 
     /// Passes the shard map to `read`, which blocks updates while it runs.
@@ -128,13 +133,14 @@ impl ClusterView {
     }
 }
 
-/// Builds the rules that map rows to shards from the cluster state; `None` until shards have been assigned to
-/// nodes.
-pub fn splits(state: &ClusterState) -> Option<Splits> {
-    let version = state.settings.split_version;
-    let split =
-        |layout: ShardLayout| (layout.from, Split { version, first: layout.first, shards: layout.shards });
-    let mut splits = state.layouts().into_iter().map(split);
-    let (_, first) = splits.next()?;
+/// Builds the rules that map a tenant's rows to shards; `None` until shards have been assigned to nodes.
+pub fn splits(state: &ClusterState, tenant: &Tenant) -> Option<Splits> {
+    let split = |first, shards, widths| {
+        Split::whole(state.settings.split_version, first, shards).of_tenant(tenant, widths)
+    };
+    let shards = Some(state.first_shard_count()).filter(|shards| *shards > 0)?;
+    let first = split(Shard(0), shards, &state.settings.widths);
+    let later = state.later_layouts.iter();
+    let splits = later.map(|layout| (layout.from, split(layout.first, layout.shards, &layout.widths)));
     Some(Splits { first, later: splits.collect() })
 }

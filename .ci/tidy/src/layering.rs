@@ -169,6 +169,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("usage", "deletion"),
             ("dispatch", "sampling semi_join deletion export usage"),
             ("restriction", "dispatch"),
+            ("tenant_label", ""),
         ],
     ),
     (

@@ -68,6 +68,7 @@ async fn open(name: &str, env: Env, dir: &Path, log: MetaLog) -> MetaHandle {
         shards: 4,
         expected_storage_nodes: 3,
         split_version: 1,
+        widths: Default::default(),
         ..Settings::default()
     };
     let mut options = MetaOptions::new(MEMBERS.map(founder).into(), settings);

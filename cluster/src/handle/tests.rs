@@ -67,6 +67,7 @@ fn options(places: &[TestNode]) -> MetaOptions {
         shards: 8,
         expected_storage_nodes: 3,
         split_version: 1,
+        widths: Default::default(),
         ..Settings::default()
     };
     let mut options = MetaOptions::new(members, settings);

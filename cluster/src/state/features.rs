@@ -39,6 +39,10 @@ pub enum Feature {
     ConsoleRuleLimits,
     /// Enables the selectors of tokens, and the restriction of leaf requests, which the previous release would ignore.
     Restrictions,
+    /// Enables the queries, tokens and rule groups with several tenants. The previous release would omit the tenant label.
+    MultiTenantQueries,
+    /// Enables the widths of a layout. The previous release would route rows to all of its shards.
+    TenantWidths,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -59,7 +63,9 @@ impl Feature {
             | Feature::Notifications
             | Feature::BoardOptions
             | Feature::ConsoleRuleLimits
-            | Feature::Restrictions => 2,
+            | Feature::Restrictions
+            | Feature::MultiTenantQueries
+            | Feature::TenantWidths => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -95,6 +101,12 @@ impl ClusterState {
             {
                 Feature::Restrictions
             }
+            Command::AddToken { token, .. } | Command::RestoreToken { token, .. }
+                if token.grant.tenants().is_some_and(|tenants| tenants.count() > 1) =>
+            {
+                Feature::MultiTenantQueries
+            }
+            Command::ChangeShardCount { widths, .. } if !widths.is_unset() => Feature::TenantWidths,
             Command::SetAlertingItem { .. } => Feature::Notifications,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),

@@ -1,9 +1,10 @@
-//! Shard count changes (PROTOCOL, LAYOUTS). Rows of future windows go to a new layout of shards; existing
+//! Changes of the shard count and of the tenants' widths (PROTOCOL, LAYOUTS). Rows of future windows go to a new layout of shards; existing
 //! data stays in the old shards until it expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use oteld_types::widths::{OWN_WIDTHS_MAX, TenantWidths};
 use oteld_types::{Epoch, NodeId, ReplicaId, Shard, Window};
 
 use super::{ClusterState, ShardLayout};
@@ -17,16 +18,18 @@ impl ClusterState {
     /// Returns the shard layouts in time order: the initial set of shards, then one set per shard count
     /// change. Empty until the initial shards are assigned to nodes.
     pub fn layouts(&self) -> Vec<ShardLayout> {
-        let first =
-            ShardLayout { from: Window(0), first: Shard(0), shards: self.shards.len() as u32, is_open: true };
-        match self.later_layouts.first() {
-            _ if self.shards.is_empty() => Vec::new(),
-            None => vec![first],
-            Some(second) => {
-                let first = ShardLayout { shards: second.first.0, ..first };
-                std::iter::once(first).chain(self.later_layouts.iter().copied()).collect()
-            }
+        if self.shards.is_empty() {
+            return Vec::new();
         }
+        let widths = self.settings.widths.clone();
+        let shards = self.first_shard_count();
+        let first = ShardLayout { from: Window(0), first: Shard(0), shards, widths, is_open: true };
+        std::iter::once(first).chain(self.later_layouts.iter().cloned()).collect()
+    }
+
+    /// Returns the number of shards of the first layout; 0 until they are assigned to nodes.
+    pub fn first_shard_count(&self) -> u32 {
+        self.later_layouts.first().map_or(self.shards.len() as u32, |second| second.first.0)
     }
 
     pub(super) fn change_shard_count(
@@ -34,10 +37,16 @@ impl ClusterState {
         from: Window,
         expect: u32,
         sets: &[Vec<(NodeId, ReplicaId)>],
+        widths: TenantWidths,
     ) -> Result<Applied, Rejected> {
-        let layout = ShardLayout { from, first: Shard(expect), shards: sets.len() as u32, is_open: false };
+        let layout =
+            ShardLayout { from, first: Shard(expect), shards: sets.len() as u32, widths, is_open: false };
         // Recognize a retried command even if its layout has opened since.
-        if self.later_layouts.last().is_some_and(|last| ShardLayout { is_open: false, ..*last } == layout) {
+        if self
+            .later_layouts
+            .last()
+            .is_some_and(|last| ShardLayout { is_open: false, ..last.clone() } == layout)
+        {
             return Ok(Applied::Unchanged);
         }
 
@@ -48,6 +57,10 @@ impl ClusterState {
         let invalid = |reason: String| Err(Rejected::Invalid("the number of shards".to_owned(), reason));
         if sets.is_empty() || actual + sets.len() > SHARDS_MAX {
             return invalid(format!("it must be 1 to {SHARDS_MAX}, including all existing shards"));
+        }
+        if layout.widths.by_tenant.len() > OWN_WIDTHS_MAX {
+            let reason = format!("at most {OWN_WIDTHS_MAX} tenants can have their own width");
+            return Err(Rejected::Invalid("widths".to_owned(), reason));
         }
         let last = self.layouts().pop().expect("there are shards");
         if from <= last.from {
@@ -79,7 +92,7 @@ impl ClusterState {
         let layouts = self.layouts();
         let next = layouts.iter().position(|layout| !layout.is_open)?;
         let last = &layouts[next - 1];
-        Some((last.first.0 as usize..layouts[next].first.0 as usize, layouts[next]))
+        Some((last.first.0 as usize..layouts[next].first.0 as usize, layouts[next].clone()))
     }
 
     /// Returns whether the new shards of a pending shard count change may start accepting writes. This

@@ -135,7 +135,9 @@ impl ClusterState {
             Command::AcceptDataLoss { shard, expect, id, set, lost } => {
                 self.accept_data_loss(shard, expect, id, &set, lost)
             }
-            Command::ChangeShardCount { from, expect, sets } => self.change_shard_count(from, expect, &sets),
+            Command::ChangeShardCount { from, expect, sets, widths } => {
+                self.change_shard_count(from, expect, &sets, widths)
+            }
             Command::Each { commands } => {
                 Ok(Applied::Each(commands.into_iter().map(|command| self.dispatch(command)).collect()))
             }

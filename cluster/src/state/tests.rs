@@ -17,6 +17,7 @@ fn formed(nodes: u64, shards: u32) -> ClusterState {
         shards,
         expected_storage_nodes: nodes as u32,
         split_version: 1,
+        widths: Default::default(),
         ..Settings::default()
     };
     let init = Command::InitCluster {
@@ -158,6 +159,7 @@ fn accepted_data_loss_is_recorded() {
 fn resharding_fences_old_shards_before_opening_new_ones() {
     let mut state = formed(3, 2);
     let change = |state: &ClusterState, from, expect, shards| Command::ChangeShardCount {
+        widths: Default::default(),
         from: Window(from),
         expect,
         sets: place_new(state, expect..expect + shards, 3),
@@ -190,6 +192,7 @@ fn resharding_fences_old_shards_before_opening_new_ones() {
     assert_eq!(state.apply(18, open(100, BTreeMap::new())), Ok(Applied::Unchanged));
     assert!(state.is_open(Shard(5)) && !state.is_open(Shard(6)));
     let layout = |from, first, shards, is_open| ShardLayout {
+        widths: Default::default(),
         from: Window(from),
         first: Shard(first),
         shards,
@@ -317,8 +320,14 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::FinishMove { shard, expect, id, holds: stores(&at) }
         }),
         (shard, epoch, id).prop_map(|(shard, expect, id)| Command::CancelMove { shard, expect, id }),
-        (0u64..9, 2u32..6, prop::collection::vec(Just(pairs(&[1, 2, 3])), 0..3))
-            .prop_map(|(from, expect, sets)| Command::ChangeShardCount { from: Window(from), expect, sets }),
+        (0u64..9, 2u32..6, prop::collection::vec(Just(pairs(&[1, 2, 3])), 0..3)).prop_map(
+            |(from, expect, sets)| Command::ChangeShardCount {
+                from: Window(from),
+                expect,
+                sets,
+                widths: Default::default()
+            }
+        ),
         (0u64..40).prop_map(|hours| Command::AdvanceTime { unix_nano: hours * HOUR_NANOS }),
         (any_limits(), any_limits(), 0u64..3).prop_map(|(expect, limits, tenant)| Command::SetLimits {
             tenant: ["t", "u", "v"][tenant as usize].into(),
@@ -358,7 +367,7 @@ proptest! {
             }
             for (was, is) in before.layouts().iter().zip(state.layouts()) {
                 prop_assert!(is.is_open || !was.is_open);
-                prop_assert_eq!(ShardLayout { is_open: was.is_open, ..is }, *was, "rows stay where they are looked for");
+                prop_assert_eq!(ShardLayout { is_open: was.is_open, ..is }, was.clone(), "rows stay where they are looked for");
             }
             for (position, shard) in state.shards.iter().enumerate() {
                 prop_assert_eq!(shard.shard.0 as usize, position);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use oteld_types::widths::TenantWidths;
 use oteld_types::{Epoch, Incarnation, LogPrefix, MoveId, ReplicaId, Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ pub struct Settings {
     pub expected_storage_nodes: u32,
     /// Version of the algorithm that distributes a write request's rows among shards.
     pub split_version: u32,
+    /// The widths of the first layout.
+    #[serde(skip_serializing_if = "TenantWidths::is_unset")]
+    pub widths: TenantWidths,
     /// Initial retention period per signal, in seconds; absent or 0 means forever. Overridden by the
     /// `retention.<signal>` settings.
     pub retention_seconds: BTreeMap<Signal, u64>,
@@ -107,13 +111,15 @@ pub enum MoveStep {
     Fenced { positions: BTreeMap<ReplicaId, LogPrefix> },
 }
 
-/// The range of shards that stores data from time window `from` onward, until the next shard count change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The range of shards that stores data from time window `from` onward, until the next layout begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLayout {
     pub from: Window,
     /// Number of the layout's first shard; the others follow consecutively.
     pub first: Shard,
     pub shards: u32,
+    #[serde(default, skip_serializing_if = "TenantWidths::is_unset")]
+    pub widths: TenantWidths,
     /// Whether these shards accept writes. Set once a quorum of every superseded shard has acknowledged the
     /// shard count change.
     pub is_open: bool,

@@ -64,7 +64,7 @@ fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedR
     let signal = rows.signal();
     let expected = canonical(rows.materialize().expect("accepted rows are valid"));
     let check = |rows| {
-        let splits = Splits { first: Split { version: 1, first: Shard(0), shards: 2 }, later: Vec::new() };
+        let splits = Splits { first: Split::whole(1, Shard(0), 2), later: Vec::new() };
         let part =
             |(shard, rows)| PartRows { request, digest: 1, tenant: tenant.clone(), shard, epoch: 1, rows };
         let mut parts: Vec<_> = route(tenant, request, &splits, rows).into_iter().map(part).collect();

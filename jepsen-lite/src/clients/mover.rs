@@ -9,6 +9,7 @@ use oteld_cluster::handle::client::MetaResponse;
 use oteld_cluster::plan::place_new;
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, ShardEntry};
+use oteld_types::widths::TenantWidths;
 use oteld_types::{MoveId, NodeId, ReplicaId, Window};
 use tokio::time::timeout;
 
@@ -55,7 +56,10 @@ pub(super) async fn change_shard_count(shared: &Shared) {
             let expect = state.shards.len() as u32;
             let shards = expect..expect + shared.plan.later_shards;
             let sets = place_new(&state, shards, state.replication_factor());
-            let change = Command::ChangeShardCount { from, expect, sets };
+            // Odd seeds also narrow the tenants, so that queries must find the rows of different widths.
+            let default = if shared.run.seed % 2 == 1 { shared.plan.later_shards / 4 } else { 0 };
+            let widths = TenantWidths { default, ..TenantWidths::default() };
+            let change = Command::ChangeShardCount { from, expect, sets, widths };
             let _ = timeout(WAIT, client.propose(member, &change)).await;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

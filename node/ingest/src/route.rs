@@ -100,9 +100,8 @@ pub fn route_restored(
 /// Returns the shard of `target` that gets exactly the rows of `shard` in `source`; `None` unless the rules are equal.
 pub fn equivalent_shard(source: Option<Split>, shard: Shard, target: Split) -> Option<Shard> {
     let source =
-        source.filter(|source| (source.version, source.shards) == (target.version, target.shards))?;
-    let index = shard.0.checked_sub(source.first.0).filter(|index| *index < target.shards)?;
-    Some(Shard(target.first.0 + index))
+        source.filter(|source| (source.version, source.width()) == (target.version, target.width()))?;
+    source.shards().zip(target.shards()).find_map(|(from, to)| (from == shard).then_some(to))
 }
 
 fn group_records(records: &Records, shards: &[Shard]) -> BTreeMap<Shard, WriteRows> {

@@ -54,8 +54,9 @@ pub mod usage;
 pub mod result_cache;
 mod dispatch;
 mod restriction;
+mod tenant_label;
 
-pub use dispatch::{LeafCaches, LeafReply, LeafRequest, Partitioning, Request, leaf};
+pub use dispatch::{Extent, LeafCaches, LeafReply, LeafRequest, Partitioning, Request, leaf};
 pub use oteld_analysis as analysis;
 pub use oteld_logql as logql;
 pub use oteld_promql as promql;
@@ -66,3 +67,4 @@ pub use oteld_query_foundation::{
 };
 pub use oteld_traceql as traceql;
 pub use restriction::Restriction;
+pub use tenant_label::LabeledScan;

@@ -51,6 +51,8 @@ pub struct Query {
     pub time_ms: i64,
     /// For TraceQL, the length of the time range.
     pub lookback_ms: i64,
+    /// The tenants to read; empty for the one that owns the group.
+    pub source_tenants: Vec<String>,
 }
 
 /// Access to the data of one tenant.
@@ -98,11 +100,11 @@ pub struct Evaluator<B> {
 
 /// The parameters of one evaluation of a group.
 #[derive(Clone, Copy)]
-struct Tick {
+struct Tick<'a> {
     time_ms: i64,
     /// The timestamp of the queries and of the written samples.
     query_ms: i64,
-    limit: usize,
+    group: &'a Group,
 }
 
 impl<B: Backend> Evaluator<B> {
@@ -121,7 +123,7 @@ impl<B: Backend> Evaluator<B> {
         incomplete: &BTreeSet<String>,
     ) -> GroupState {
         let offset_ms = group.query_offset_ms.unwrap_or(self.default_offset_ms);
-        let tick_at = |time_ms| Tick { time_ms, query_ms: time_ms - offset_ms, limit: group.limit };
+        let tick_at = |time_ms| Tick { time_ms, query_ms: time_ms - offset_ms, group };
         let tick = tick_at(time_ms);
         let mut incomplete = incomplete.clone();
 
@@ -177,7 +179,7 @@ impl<B: Backend> Evaluator<B> {
     }
 
     /// Determines the series that another front wrote in its last evaluation of a rule.
-    async fn recover_open_series(&mut self, key: RuleKey, rule: &Rule, state: &RuleState, last: Tick) {
+    async fn recover_open_series(&mut self, key: RuleKey, rule: &Rule, state: &RuleState, last: Tick<'_>) {
         if self.open_series.contains_key(&key) {
             return;
         }
@@ -189,17 +191,19 @@ impl<B: Backend> Evaluator<B> {
         self.open_series.insert(key, output.into_keys().collect());
     }
 
-    async fn query(&self, rule: &Rule, tick: Tick) -> Result<Answer, QueryError> {
+    async fn query(&self, rule: &Rule, tick: Tick<'_>) -> Result<Answer, QueryError> {
         let lookback_ms = rule.range_ms.unwrap_or(LOOKBACK_MS);
         let query = Query {
             language: rule.language,
             text: rule.expression.clone(),
             time_ms: tick.query_ms,
             lookback_ms,
+            source_tenants: tick.group.source_tenants.clone(),
         };
         let mut answer = self.backend.query(query).await?;
-        if tick.limit > 0 && answer.vector.len() > tick.limit {
-            let message = format!("exceeded limit of {} with {} series", tick.limit, answer.vector.len());
+        if tick.group.limit > 0 && answer.vector.len() > tick.group.limit {
+            let message =
+                format!("exceeded limit of {} with {} series", tick.group.limit, answer.vector.len());
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         }
         if let Some(warning) = answer.warning.as_mut().filter(|warning| warning.len() > WARNING_BYTES_MAX) {
@@ -219,7 +223,7 @@ impl<B: Backend> Evaluator<B> {
         rule: &Rule,
         answer: Result<Answer, QueryError>,
         state: &mut RuleState,
-        tick: Tick,
+        tick: Tick<'_>,
         lacks_input: bool,
     ) -> Result<Output, QueryError> {
         let current = async {
@@ -256,7 +260,7 @@ impl<B: Backend> Evaluator<B> {
         &self,
         rule: &Rule,
         result: Vector,
-        tick: Tick,
+        tick: Tick<'_>,
     ) -> Result<BTreeMap<Labels, Alert>, QueryError> {
         if result.is_empty() {
             return Ok(BTreeMap::new());
@@ -278,7 +282,9 @@ impl<B: Backend> Evaluator<B> {
                 if rounds > TEMPLATE_ROUNDS_MAX || samples > TEMPLATE_SAMPLES_MAX {
                     break;
                 }
-                let result = match self.backend.query(promql(text.clone(), tick.query_ms)).await {
+                let source_tenants = tick.group.source_tenants.clone();
+                let query = Query { source_tenants, ..promql(text.clone(), tick.query_ms) };
+                let result = match self.backend.query(query).await {
                     // An error message in a label would replace the alert with another one.
                     Err(error)
                         if is_outage(&error) && rule.labels.values().any(|label| label.contains("query")) =>
@@ -358,7 +364,7 @@ pub(crate) fn reads_any(rule: &Rule, metrics: &BTreeSet<String>) -> bool {
 }
 
 fn promql(text: String, time_ms: i64) -> Query {
-    Query { language: Language::PromQl, text, time_ms, lookback_ms: LOOKBACK_MS }
+    Query { language: Language::PromQl, text, time_ms, lookback_ms: LOOKBACK_MS, source_tenants: Vec::new() }
 }
 
 /// Returns the value of a sample; 0 for a native histogram, as in the alerts of Prometheus.

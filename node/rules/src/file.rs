@@ -139,6 +139,8 @@ struct GroupNode {
     /// Thanos' key. oteld always behaves as with `abort`.
     #[serde(rename = "partial_response_strategy")]
     _partial_response_strategy: Option<IgnoredAny>,
+    /// Mimir's key.
+    source_tenants: Option<Vec<String>>,
     labels: Pairs,
     rules: Option<Vec<Spanned<RuleNode>>>,
 }
@@ -191,7 +193,16 @@ impl Validator {
         }
         let query_offset_ms = self.duration(&node.query_offset);
         let rules = node.rules.iter().flatten().filter_map(|rule| self.rule(rule, node)).collect();
-        Group { name, interval_ms, query_offset_ms, limit: node.limit.unwrap_or(0), rules, slo: None }
+        let source_tenants = node.source_tenants.clone().unwrap_or_default();
+        Group {
+            name,
+            interval_ms,
+            query_offset_ms,
+            limit: node.limit.unwrap_or(0),
+            source_tenants,
+            rules,
+            slo: None,
+        }
     }
 
     fn slo(&mut self, node: &Spanned<Slo>) -> Option<Group> {

@@ -18,6 +18,9 @@ pub struct Group {
     pub query_offset_ms: Option<i64>,
     /// Maximum number of series in the result of each rule; 0 means unlimited.
     pub limit: usize,
+    /// The tenants that the expressions read, instead of the one that owns the group and receives its output.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub source_tenants: Vec<String>,
     pub rules: Vec<Rule>,
     /// The SLO from which the rules were generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,7 +83,15 @@ impl Rule {
 impl Group {
     /// Returns a group with the default settings.
     pub(crate) fn new(name: String, rules: Vec<Rule>) -> Self {
-        Group { name, interval_ms: None, query_offset_ms: None, limit: 0, rules, slo: None }
+        Group {
+            name,
+            interval_ms: None,
+            query_offset_ms: None,
+            limit: 0,
+            source_tenants: Vec::new(),
+            rules,
+            slo: None,
+        }
     }
 
     /// Yields the rules in order of evaluation.

@@ -14,13 +14,13 @@ use oteld_api::admin::access::{
 use oteld_cluster::command::Command;
 use oteld_cluster::state::ClusterState;
 use oteld_query::{Limits, Restriction};
-use oteld_types::policy::{Grant, HashKey, Token, TokenId};
+use oteld_types::policy::{Grant, HashKey, TENANT_SEPARATOR, Token, TokenId};
 
 use super::gather::Gatherer;
 use super::http::ApiResult;
 use super::topology::AdminError;
 use crate::auth::AuditDetail;
-use crate::tenancy::{TENANT_LENGTH_MAX, parse_tenant};
+use crate::tenancy::{TENANT_LENGTH_MAX, TenantView, parse_tenant, parse_tenants};
 
 pub(super) fn router() -> Router<Gatherer> {
     Router::new()
@@ -40,7 +40,10 @@ async fn create_token(
 ) -> Result<(Extension<AuditDetail>, Json<NewToken>), AdminError> {
     let CreateToken { name, tenant, all_tenants, scopes, selectors, lifetime_seconds } = request?.0;
     let is_cluster_wide = tenant.is_none() && !scopes.iter().any(|scope| scope.is_per_tenant());
-    let tenant = select_tenant(tenant, all_tenants || is_cluster_wide)?;
+    let tenant = match tenant {
+        Some(list) if !all_tenants && list.contains(TENANT_SEPARATOR) => Some(check_tenants(&list)?),
+        tenant => select_tenant(tenant, all_tenants || is_cluster_wide)?,
+    };
     let created_unix_seconds = gatherer.env.clock.now_unix_nanos() / 1_000_000_000;
     let expires_unix_seconds =
         lifetime_seconds.map(|seconds| created_unix_seconds + u64::from(seconds.get()));
@@ -149,6 +152,13 @@ fn select_tenant(tenant: Option<String>, all_tenants: bool) -> Result<Option<Str
         ));
     }
     tenant.as_deref().map(check_tenant).transpose()
+}
+
+/// Validates a list of tenants, and returns it sorted.
+fn check_tenants(list: &str) -> Result<String, AdminError> {
+    let tenants = parse_tenants(list.split(TENANT_SEPARATOR));
+    let tenants = tenants.map_err(|error| AdminError::Invalid(format!("invalid `tenant`: {error}")))?;
+    Ok(TenantView::new(tenants, &Restriction::default()).to_string())
 }
 
 /// Validates the `tenant` field of a request.

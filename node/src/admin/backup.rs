@@ -79,7 +79,11 @@ impl Gatherer {
             cluster_id: cluster.to_string(),
             edition: FORMAT_EDITION,
             unix_nano: self.env.clock.now_unix_nanos(),
-            split_version: state.settings.split_version,
+            split_version: if state.layouts().iter().all(|layout| layout.widths.is_unset()) {
+                state.settings.split_version
+            } else {
+                oteld_columnar::model::split::SPLIT_VERSION_WITH_WIDTHS
+            },
             layouts: layouts(state),
             floors: floors(state),
             accepted_losses: state.losses.len() as u64,

@@ -6,6 +6,7 @@ pub(crate) mod access;
 mod objects;
 mod membership;
 pub mod outliers;
+mod widths;
 pub(crate) mod forecast;
 mod orphans;
 pub(crate) mod time;

@@ -11,12 +11,14 @@ use oteld_api::admin::ChangeResponse;
 use oteld_api::rules::{CHANGE_RULES_PATH, CONSOLE_FILE_PREFIX, ChangeRules};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
+use oteld_cluster::state::Feature;
 use oteld_rules::Language;
 
 use super::access::check_tenant;
 use super::gather::Gatherer;
 use super::http::ApiResult;
 use super::topology::AdminError;
+use crate::tenancy::parse_tenants;
 
 /// Maximum compressed size of one change. A Raft log entry must replicate within a heartbeat interval.
 pub(super) const CHANGE_BYTES_MAX: usize = 256 << 10;
@@ -39,7 +41,8 @@ impl Gatherer {
         let tenant = check_tenant(&tenant)?;
         let language = language.map(|name| name.parse::<oteld_rules::Language>()).transpose();
         let language = language.map_err(|error| AdminError::Invalid(error.to_string()))?;
-        let mut files = self.env.tasks.blocking(move || compile(load, language)).await?;
+        let may_federate = self.meta.state().supports(Feature::MultiTenantQueries);
+        let mut files = self.env.tasks.blocking(move || compile(load, language, may_federate)).await?;
         let state = self.latest_state().await?;
         let of_tenant = state.rule_files.iter().filter(|((owner, _), _)| *owner == tenant);
         let stored = BTreeMap::from_iter(of_tenant.map(|((_, name), content)| (name, content)));
@@ -128,12 +131,24 @@ fn are_unrelated(old: &[u8], new: &[u8]) -> bool {
 fn compile(
     files: BTreeMap<String, String>,
     language: Option<Language>,
+    may_federate: bool,
 ) -> Result<BTreeMap<String, Option<Bytes>>, AdminError> {
     let mut compiled = BTreeMap::new();
     let mut errors = Vec::new();
     for (name, text) in files {
         match oteld_rules::parse(&text, language) {
-            Ok(file) => _ = compiled.insert(name, Some(oteld_rules::encode(&file.groups).into())),
+            Ok(file) => {
+                for group in file.groups.iter().filter(|group| !group.source_tenants.is_empty()) {
+                    let problem = match parse_tenants(group.source_tenants.iter().map(String::as_str)) {
+                        Ok(_) if may_federate => continue,
+                        Ok(_) => "all nodes must be upgraded first".to_owned(),
+                        Err(error) => error.to_string(),
+                    };
+                    errors
+                        .push(format!("{name}: group {:?}: invalid `source_tenants`: {problem}", group.name));
+                }
+                compiled.insert(name, Some(oteld_rules::encode(&file.groups).into()));
+            }
             Err(diagnostics) => errors.extend(diagnostics.iter().map(|diagnostic| diagnostic.in_file(&name))),
         }
     }

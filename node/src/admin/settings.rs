@@ -10,9 +10,11 @@ use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retenti
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
+use super::access::check_tenant;
 use super::expiry::{Expiry, StoredRows, stored_rows};
 use super::gather::Gatherer;
 use super::rollups;
+use super::time::format_time;
 use super::topology::AdminError;
 
 /// Maximum replication factor.
@@ -56,8 +58,7 @@ impl Gatherer {
         let future_max = future_max.unwrap_or_default();
         // A front that is down, or had a larger limit earlier, may have written further ahead.
         let stored = gathered.own.values().filter_map(|own| own.newest_window).max();
-        let (command, message) =
-            shard_count_command(&gathered.state, change.shards, now, future_max, stored)?;
+        let (command, message) = shard_count_command(&gathered.state, change, now, future_max, stored)?;
         self.commit(command).await?;
         Ok(ChangeResponse { message })
     }
@@ -156,11 +157,11 @@ fn replicas_command(state: &ClusterState, change: ChangeReplicas) -> Result<Comm
     Ok(Command::SetSetting { name: REPLICATION_FACTOR.to_owned(), expect, to: Some(replicas.to_string()) })
 }
 
-/// Builds the command that changes the shard count, and a message for the operator. The change applies from
+/// Builds the command that adds a layout, and a message for the operator. The change applies from
 /// the first time window that is too far in the future to receive rows yet and follows the newest `stored` one.
 fn shard_count_command(
     state: &ClusterState,
-    shards: u32,
+    change: ChangeShardCount,
     now_unix_nano: u64,
     future_max: Duration,
     stored: Option<Window>,
@@ -169,8 +170,11 @@ fn shard_count_command(
     let last = last.ok_or_else(|| {
         AdminError::Conflict("cannot change the shard count: the cluster has no shards yet".to_owned())
     })?;
-    if shards == last.shards {
-        return Err(AdminError::Invalid(format!("the shard count is already {shards}")));
+    let shards = change.shards.unwrap_or(last.shards);
+    let widths = change.widths.unwrap_or_else(|| last.widths.clone());
+    widths.by_tenant.keys().try_for_each(|tenant| check_tenant(tenant).map(drop))?;
+    if (shards, &widths) == (last.shards, &last.widths) {
+        return Err(AdminError::Invalid(format!("the shard count is already {shards}, with these widths")));
     }
     let more_max = SHARDS_MAX - state.shards.len();
     if shards == 0 || shards as usize > more_max {
@@ -201,10 +205,11 @@ fn shard_count_command(
     let expect = state.shards.len() as u32;
     let sets = place_new(state, expect..expect + shards, state.replication_factor());
     let message = format!(
-        "future data will use {shards} new shards; the current {} shards keep their data",
+        "data from {} on will use {shards} new shards; the current {} shards keep their data",
+        format_time(from.start_unix_nano()),
         last.shards
     );
-    Ok((Command::ChangeShardCount { from, expect, sets }, message))
+    Ok((Command::ChangeShardCount { from, expect, sets, widths }, message))
 }
 
 /// A valid change of a retention period.
@@ -327,7 +332,15 @@ mod tests {
         let day = Duration::from_secs(86_400);
         let now = 1000 * Window::NANOS;
         let mut state = ClusterState::default();
-        let change = |state: &ClusterState, shards| shard_count_command(state, shards, now, day, None);
+        let change = |state: &ClusterState, shards| {
+            shard_count_command(
+                state,
+                ChangeShardCount { shards: Some(shards), widths: None },
+                now,
+                day,
+                None,
+            )
+        };
         assert!(matches!(change(&state, 8), Err(AdminError::Conflict(_))), "it has none yet");
         let entry = |shard| ShardEntry {
             shard: Shard(shard),

@@ -14,7 +14,7 @@ use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
 use super::time::format_time;
-use super::{forecast, membership, outliers};
+use super::{forecast, membership, outliers, widths};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
 
@@ -94,6 +94,7 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
             membership::notes(gathered),
             outliers::notes(gathered),
             disk_notes(&nodes),
+            widths::notes(gathered),
         ]
         .concat(),
         meta: gathered.meta.clone(),
@@ -157,6 +158,7 @@ pub(super) fn layouts(state: &ClusterState) -> Vec<ShardLayout> {
         from_unix_nano: layout.from.start_unix_nano(),
         first_shard: layout.first.0,
         shards: layout.shards,
+        widths: layout.widths,
     };
     state.layouts().into_iter().map(show).collect()
 }
@@ -382,6 +384,7 @@ pub(super) mod tests {
             shards: 2,
             expected_storage_nodes,
             split_version: 1,
+            widths: Default::default(),
             ..Settings::default()
         };
         gathered.state.cluster = Some(ClusterId(1));

@@ -236,7 +236,7 @@ fn principal(config: &OidcConfig, claims: &Value) -> Principal {
         named.iter().filter_map(|name| name.parse().ok()).collect()
     };
     let names = strings(claims, &config.tenant_claim).filter(|name| !name.is_empty());
-    let tenants: Vec<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();
+    let tenants: BTreeSet<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();
     let tenants = Some(tenants).filter(|_| !scopes.contains(&Scope::Admin));
     let selectors = Vec::from_iter(strings(claims, &config.selector_claim).map(str::to_owned));
     let is_unrestricted = config.selector_claim.is_empty()

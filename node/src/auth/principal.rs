@@ -7,6 +7,7 @@ use oteld_query::Restriction;
 use oteld_types::policy::{Grant, Scope, TokenId};
 
 use super::Denial;
+use crate::tenancy::TENANTS_MAX;
 
 /// A caller whose credentials were verified.
 #[derive(Clone, Debug, PartialEq)]
@@ -15,7 +16,7 @@ pub(super) struct Principal {
     pub name: String,
     pub scopes: BTreeSet<Scope>,
     /// `None` means every tenant.
-    pub tenants: Option<Vec<Tenant>>,
+    pub tenants: Option<BTreeSet<Tenant>>,
     /// The caller reads the rows that any of them selects. `None` means all rows.
     pub selectors: Option<Vec<String>>,
 }
@@ -30,12 +31,13 @@ impl Principal {
         }
     }
 
-    pub(super) fn of_token(id: TokenId, Grant { name, tenant, scopes, selectors, .. }: &Grant) -> Self {
+    pub(super) fn of_token(id: TokenId, grant: &Grant) -> Self {
+        let Grant { name, scopes, selectors, .. } = grant;
         let name = if name.is_empty() { format!("token {id}") } else { format!("token {id} ({name})") };
         Principal {
             name,
             scopes: scopes.clone(),
-            tenants: tenant.as_deref().map(|name| vec![Tenant::new(name)]),
+            tenants: grant.tenants().map(|names| names.map(Tenant::new).collect()),
             selectors: (!selectors.is_empty()).then(|| selectors.clone()),
         }
     }
@@ -54,15 +56,21 @@ impl Principal {
         }
     }
 
-    /// Returns the tenant of a request. The request can only choose among the principal's tenants.
-    pub(super) fn select_tenant(&self, requested: Option<Tenant>) -> Result<Tenant, Denial> {
-        match (self.tenants.as_deref(), requested) {
-            (None, requested) => Ok(requested.unwrap_or_default()),
-            (Some([]), _) => Err(Denial::NoTenant),
-            (Some([only]), None) => Ok(only.clone()),
-            (Some(_), None) => Err(Denial::AmbiguousTenant),
-            (Some(own), Some(requested)) if own.contains(&requested) => Ok(requested),
-            (Some(_), Some(_)) => Err(Denial::OtherTenant),
+    /// Returns the tenants of a request, which can only choose among the principal's. A query that names none reads all of
+    /// them. An empty result stands for the default tenant.
+    pub(super) fn select_tenants(
+        &self,
+        requested: BTreeSet<Tenant>,
+        scope: Scope,
+    ) -> Result<BTreeSet<Tenant>, Denial> {
+        let Some(own) = &self.tenants else { return Ok(requested) };
+        let implied_max = if scope == Scope::Read { TENANTS_MAX } else { 1 };
+        match requested.len() {
+            _ if own.is_empty() => Err(Denial::NoTenant),
+            0 if own.len() > implied_max => Err(Denial::AmbiguousTenant),
+            0 => Ok(own.clone()),
+            _ if requested.is_subset(own) => Ok(requested),
+            _ => Err(Denial::OtherTenant),
         }
     }
 }

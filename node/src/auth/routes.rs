@@ -15,7 +15,7 @@ use tower_http::cors::CorsLayer;
 use super::audit::AuditRecord;
 use super::{Authenticator, Denial, credentials, origin};
 use crate::cluster_view::ClusterView;
-use crate::tenancy::{RequestContext, TenantView, parse_tenant, requested_tenant};
+use crate::tenancy::{RequestContext, TenantView, parse_tenant, requested_tenants};
 
 /// The routes of one client listener.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) ->
         AuditRecord { client: head.extensions.get::<SocketAddr>().copied(), ..AuditRecord::default() };
     let verdict = guard.authorize(&mut head, &mut record.principal).await;
     if let Some(Ok(view)) = head.extensions.get().map(RequestContext::view) {
-        record.tenant = view.name().to_owned();
+        record.tenant = view.to_string();
     }
     let request = Request::from_parts(head, body);
     let audit = &guard.auth.audit;
@@ -124,18 +124,19 @@ impl Guard {
         if auth.is_enabled && secret.is_none() {
             auth.audit.count_anonymous();
         }
-        if scope.is_some_and(Scope::is_per_tenant) {
+        if let Some(scope) = scope.filter(|scope| scope.is_per_tenant()) {
             let parameters = RawPathParams::from_request_parts(head, &()).await;
             let requested = match parameters.iter().flatten().find(|(key, _)| *key == "tenant") {
-                Some((_, name)) => parse_tenant(name).map(Some),
-                None => requested_tenant(&head.headers),
+                Some((_, name)) => parse_tenant(name).map(|tenant| [tenant].into()),
+                None => requested_tenants(&head.headers),
             };
-            let tenant = match requested {
-                Ok(requested) => Ok(principal.select_tenant(requested)?),
+            let mut view = match requested {
+                Ok(requested) => {
+                    Ok(TenantView::new(principal.select_tenants(requested, scope)?, &restriction))
+                }
                 Err(invalid) => Err(invalid),
             };
-            let mut view = tenant.map(|tenant| TenantView::new(tenant, restriction));
-            if matches!(scope, Some(Scope::Read | Scope::Edit)) {
+            if matches!(scope, Scope::Read | Scope::Edit) {
                 view = view.and_then(|view| view.with_label_policy(&head.headers));
             }
             let guard = self.clone();

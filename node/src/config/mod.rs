@@ -116,6 +116,8 @@ pub struct MetaConfig {
     /// Initial shard count, a power of two. `otelctl shards count` can later change it, also to other
     /// numbers.
     pub shards: u32,
+    /// Number of shards that each tenant of a new cluster uses; 0 means all. `otelctl shards width` can later change it.
+    pub tenant_width: u32,
     /// Time without heartbeats after which a storage node is declared dead and its replicas are rebuilt
     /// elsewhere, if no other node is unreachable. The meta leader's value applies. 0 disables replacement.
     #[serde(with = "units::duration")]
@@ -409,6 +411,7 @@ impl Default for MetaConfig {
             expected_storage_nodes: 0,
             replication_factor: 3,
             shards: 64,
+            tenant_width: 0,
             replace_after: Duration::from_mins(15),
         }
     }

@@ -101,7 +101,7 @@ impl DataAccess {
     }
 }
 
-fn splits(view: &ClusterView) -> Result<Splits, QueryError> {
-    view.splits()
+fn splits(view: &ClusterView, tenant: &Tenant) -> Result<Splits, QueryError> {
+    view.splits(tenant)
         .ok_or_else(|| QueryError::new(QueryErrorKind::Unavailable, "the shard layout is not known yet"))
 }

@@ -22,7 +22,6 @@ use super::{DataAccess, splits};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
-use crate::tenancy::TenantView;
 
 /// The time, in rounds, after which a day is built although it still receives points.
 const UNFLUSHED_ROUNDS: u32 = 60;
@@ -136,7 +135,7 @@ impl PeriodicJob for RollupWriter {
         let losses = self.view.state().losses.len();
         let first_unfinished = Day::first_unfinished(listing.listed_unix_nano);
         let turns = progress.round(listing, ROUND_BUDGET, |name| {
-            let policy = self.data.read.leaf_client.rollup_policy(&TenantView::whole(Tenant::new(name)));
+            let policy = self.data.read.leaf_client.rollup_policy(&Tenant::new(name));
             Conditions {
                 share_version,
                 losses,
@@ -166,7 +165,7 @@ impl RollupWriter {
         let mut outcome = Ok(());
         let mut attempted = BTreeSet::new();
         while Instant::now() < deadline {
-            let policy = self.data.read.leaf_client.rollup_policy(&TenantView::whole(tenant.clone()));
+            let policy = self.data.read.leaf_client.rollup_policy(tenant);
             if policy.tiers.is_empty() {
                 return Ok(true);
             }
@@ -214,7 +213,7 @@ impl RollupWriter {
         let started = Instant::now();
         let mut total = NewBlocks::default();
         let mut slices = 1;
-        for (windows, shard) in self.shards(day)? {
+        for (windows, shard) in self.shards(tenant, day)? {
             let mut request =
                 BuildRequest { windows, shard, slice: 0, slices, resolutions: resolutions.to_vec() };
             total.merge(loop {
@@ -246,14 +245,13 @@ impl RollupWriter {
     }
 
     /// Returns each shard that can have points of a day, with the windows in which it was in use.
-    fn shards(&self, day: Day) -> Result<Vec<(Range<Window>, Shard)>, QueryError> {
-        let splits = splits(&self.view)?;
+    fn shards(&self, tenant: &Tenant, day: Day) -> Result<Vec<(Range<Window>, Shard)>, QueryError> {
+        let splits = splits(&self.view, tenant)?;
         let windows = Vec::from_iter(day.each_window());
         let split = |window: &Window| splits.at(window.start_unix_nano());
         let of_layout = |same: &[Window]| {
             let windows = same[0]..Window(same[same.len() - 1].0 + 1);
-            let split = split(&same[0]);
-            (0..split.shards).map(move |index| (windows.clone(), Shard(split.first.0 + index)))
+            split(&same[0]).shards().map(move |shard| (windows.clone(), shard))
         };
         Ok(windows.chunk_by(|a, b| split(a) == split(b)).flat_map(of_layout).collect())
     }

@@ -27,7 +27,12 @@ pub(super) async fn list(
 ) -> Result<Json<SavedItems>, AdminError> {
     // Boards have queries but no telemetry, so a restricted caller may use them.
     let view = context.view().map_err(|error| AdminError::Invalid(error.to_string()))?;
-    let tenant = view.name().to_owned();
+    if view.has_several() {
+        let warnings =
+            vec!["each tenant has its own views and boards: select one tenant to see them".to_owned()];
+        return Ok(Json(SavedItems { items: Vec::new(), warnings }));
+    }
+    let tenant = view.to_string();
     let (state, mut warnings) = match timeout(LATEST_TIMEOUT, gatherer.latest_state()).await {
         Ok(Ok(state)) => (state, Vec::new()),
         _ => (

@@ -81,7 +81,7 @@ impl JobRunner {
         loop {
             sleep(job.until_next_round()).await;
             // Until the cluster has formed, there is no data, and every query would fail.
-            if !job.is_in_use() || self.local.view.splits().is_none() {
+            if !job.is_in_use() || !self.local.view.has_shards() {
                 continue;
             }
             let share = self.acquire_share(J::JOB, &ownership, &mut candidates).await;

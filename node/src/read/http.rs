@@ -9,7 +9,6 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use http::StatusCode;
-use oteld_columnar::model::Tenant;
 use tokio::time::timeout;
 
 use super::{api, jaeger, loki, partial, prometheus, restrictions, tempo};
@@ -50,7 +49,7 @@ pub fn router(
 /// Middleware that limits concurrent queries, because each buffers its leaf responses in memory.
 async fn limit_concurrency(State(tenants): State<Arc<Tenants>>, request: Request, next: Next) -> Response {
     // The handler rejects an invalid tenant in the format of its API.
-    let Ok(tenant) = RequestContext::of(request.extensions()).view() else {
+    let Ok(view) = RequestContext::of(request.extensions()).view() else {
         return next.run(request).await;
     };
     let queueing = StageTimer::start("queue");
@@ -59,7 +58,8 @@ async fn limit_concurrency(State(tenants): State<Arc<Tenants>>, request: Request
         drop(queueing);
         next.run(request.take().expect("the query runs once")).await
     };
-    match tenants.run_query(&Tenant::new(tenant.name()), query).await {
+    let tenant = view.strictest(|tenant| tenants.quota(&tenant.0).concurrent_queries);
+    match tenants.run_query(tenant, query).await {
         Ok(response) => response,
         Err(error) => {
             let request = request.expect("a refused query has not run");

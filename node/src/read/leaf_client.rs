@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::Signal;
+use oteld_columnar::model::{Signal, Tenant};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
@@ -51,6 +51,14 @@ impl<T> QueryOutcome<T> {
     ) -> Result<QueryOutcome<U>, QueryError> {
         let QueryOutcome { value, incomplete, rows_scanned, bytes_scanned, budget } = self;
         Ok(QueryOutcome { value: convert(value)?, incomplete, rows_scanned, bytes_scanned, budget })
+    }
+
+    /// Adds the warnings and the statistics of an earlier step of the query, and returns its value.
+    pub(crate) fn absorb<U>(&mut self, step: QueryOutcome<U>) -> U {
+        self.incomplete.extend(step.incomplete);
+        self.rows_scanned += step.rows_scanned;
+        self.bytes_scanned += step.bytes_scanned;
+        step.value
     }
 
     /// Fails with [`QueryErrorKind::Unavailable`] if the result may be partial.
@@ -107,7 +115,7 @@ impl QueryDeadline {
     }
 }
 
-/// Runs the storage-side part of a query on all shards, for the rows of a view. Production fans out to the cluster; tests use
+/// Runs the storage-side part of a query on the shards of a view's tenants. Production fans out to the cluster; tests use
 /// in-memory rows. Dropping the future cancels the work on all nodes.
 #[async_trait]
 pub trait LeafClient: Send + Sync {
@@ -130,23 +138,23 @@ pub trait LeafClient: Send + Sync {
         0
     }
 
-    /// Returns the greatest common divisor of the shard counts of the layouts in a time range. The default of 1 allows no sample.
-    fn shard_count_divisor(&self, _time_unix_nano: &Range<u64>) -> u32 {
+    /// Returns the greatest common divisor of the tenants' widths in a time range. The default of 1 allows no sample.
+    fn width_divisor(&self, _tenant: &TenantView, _time_unix_nano: &Range<u64>) -> u32 {
         1
     }
 
     /// Returns the retention period of a tenant's raw metrics; 0 if they are kept forever.
-    fn metrics_retention_seconds(&self, _tenant: &TenantView) -> u64 {
+    fn metrics_retention_seconds(&self, _tenant: &Tenant) -> u64 {
         0
     }
 
     /// Returns the event time in Unix nanoseconds before which a tenant's rows have expired or were tail sampled.
-    fn floor_unix_nano(&self, _tenant: &TenantView, _signal: Signal) -> u64 {
+    fn floor_unix_nano(&self, _tenant: &Tenant, _signal: Signal) -> u64 {
         0
     }
 
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
-    fn rollup_policy(&self, _tenant: &TenantView) -> RollupPolicy {
+    fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
         RollupPolicy::default()
     }
 

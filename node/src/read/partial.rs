@@ -51,7 +51,7 @@ pub(super) async fn require_opt_in(
         // The handler rejects an invalid tenant.
         Ok(None) => {
             let tenant = RequestContext::of(&head.extensions).view();
-            tenant.is_ok_and(|tenant| tenants.allows_partial_response(tenant.name()))
+            tenant.is_ok_and(|view| view.tenants().all(|tenant| tenants.allows_partial_response(&tenant.0)))
         }
         Err(error) => return reject(refused, StatusCode::BAD_REQUEST, &error.to_string()).await,
     };

@@ -108,7 +108,7 @@ pub(crate) async fn reject_unsupported(request: Request, next: Next) -> Response
 fn check(head: &Parts, form: &[u8]) -> Result<(), RestrictionError> {
     // The handler reports an invalid tenant.
     let tenant = RequestContext::of(&head.extensions).view().ok();
-    check_headers(&head.headers, tenant.as_ref().map(TenantView::name))?;
+    check_headers(&head.headers, tenant.as_ref().map(TenantView::to_string).as_deref())?;
     let mut parameters = ParameterList::of_url(&head.uri);
     let path = head.uri.path();
     let path = path.strip_prefix("/prometheus").unwrap_or(path);

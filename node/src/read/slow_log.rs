@@ -59,7 +59,7 @@ impl SlowLog {
 
     pub(super) fn start<'a>(&'a self, request: &Request, recorder: &'a Recorder) -> Entry<'a> {
         let tenant =
-            RequestContext::of(request.extensions()).view().ok().map(|view| Tenant::new(view.name()));
+            RequestContext::of(request.extensions()).view().ok().map(|view| Tenant::new(&view.to_string()));
         let uri = request.uri().clone();
         Entry { log: self, recorder, tenant, uri, started: Instant::now(), status: STATUS_CANCELLED }
     }

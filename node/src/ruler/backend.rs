@@ -1,6 +1,6 @@
 //! Connects rule evaluation to the query path and the write path.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_api::rules::CONSOLE_FILE_PREFIX;
@@ -14,7 +14,7 @@ use oteld_query::text::value_text;
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution};
-use oteld_query::{QueryError, QueryErrorKind};
+use oteld_query::{QueryError, QueryErrorKind, Restriction};
 use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Language, Query, RuleKey, Vector};
 
 use super::catalog::GroupId;
@@ -31,7 +31,6 @@ const SAMPLES_PER_WRITE: usize = 5000;
 pub(super) struct GroupBackend {
     ruler: Arc<Ruler>,
     id: GroupId,
-    view: TenantView,
     queue: Queue,
 }
 
@@ -39,12 +38,15 @@ impl Backend for GroupBackend {
     async fn query(&self, query: Query) -> Result<Answer, QueryError> {
         let permit = self.ruler.scheduler.acquire(&self.queue).await;
         let timeout_ms = self.ruler.data.read.limits.timeout_ms;
+        let mut tenants = BTreeSet::from_iter(query.source_tenants.iter().map(|name| Tenant::new(name)));
+        tenants.extend(tenants.is_empty().then(|| Tenant::new(&self.id.tenant)));
+        let view = &TenantView::new(tenants, &Restriction::default());
         let run = async {
             match query.language {
-                _ if query.text == ANOMALY_EXPRESSION => self.anomalies(query.time_ms).await,
-                Language::PromQl => self.promql(query).await,
-                Language::LogQl => self.logql(query).await.map(Answer::from),
-                Language::TraceQl => self.traceql(query).await.map(Answer::from),
+                _ if query.text == ANOMALY_EXPRESSION => self.anomalies(view, query.time_ms).await,
+                Language::PromQl => self.promql(view, query).await,
+                Language::LogQl => self.logql(view, query).await.map(Answer::from),
+                Language::TraceQl => self.traceql(view, query).await.map(Answer::from),
             }
         };
         let run = hold_until_work_ends(permit, Priority::Query.scope(Box::pin(run)));
@@ -89,14 +91,18 @@ impl Backend for GroupBackend {
 impl GroupBackend {
     pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
         let queue = Queue { tenant: id.tenant.clone(), is_console: id.file.starts_with(CONSOLE_FILE_PREFIX) };
-        GroupBackend { ruler, view: TenantView::whole(Tenant::new(&id.tenant)), id, queue }
+        GroupBackend { ruler, id, queue }
     }
 
     async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.ruler.env.tasks.blocking(work).await
     }
 
-    async fn promql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Answer, QueryError> {
+    async fn promql(
+        &self,
+        view: &TenantView,
+        Query { text, time_ms, lookback_ms, .. }: Query,
+    ) -> Result<Answer, QueryError> {
         let read = &self.ruler.data.read;
         let limits = self.ruler.data.read.limits.clone();
         let plan = self.blocking(move || Plan::instant(&text, time_ms, lookback_ms, &limits)).await?;
@@ -108,10 +114,14 @@ impl GroupBackend {
             };
             Ok(Answer { vector, warning: output.warnings.pop_first() })
         };
-        execute::promql::execute(read, &self.view, LeafOptions::default(), plan, to_answer).await
+        execute::promql::execute(read, view, LeafOptions::default(), plan, to_answer).await
     }
 
-    async fn logql(&self, Query { text, time_ms, .. }: Query) -> Result<Vector, QueryError> {
+    async fn logql(
+        &self,
+        view: &TenantView,
+        Query { text, time_ms, .. }: Query,
+    ) -> Result<Vector, QueryError> {
         let read = &self.ruler.data.read;
         let limits = self.ruler.data.read.limits.clone();
         let time_unix_nano = time_ms.max(0) as u64 * 1_000_000;
@@ -127,16 +137,20 @@ impl GroupBackend {
             QueryResult::Scalar { value, .. } => Ok(vec![(Labels::default(), Sample::Float(value))]),
             QueryResult::Entries(_) | QueryResult::Matrix(_) => Err(wrong_type()),
         };
-        execute::logql::execute(read, &self.view, LeafOptions::default(), plan, to_vector).await
+        execute::logql::execute(read, view, LeafOptions::default(), plan, to_vector).await
     }
 
-    async fn traceql(&self, Query { text, time_ms, lookback_ms, .. }: Query) -> Result<Vector, QueryError> {
+    async fn traceql(
+        &self,
+        view: &TenantView,
+        Query { text, time_ms, lookback_ms, .. }: Query,
+    ) -> Result<Vector, QueryError> {
         let read = &self.ruler.data.read;
         let length_max = read.limits.query_length_max;
         let query = self.blocking(move || traceql::parse_metrics(&text, length_max)).await?;
         let [start, end] = [time_ms - lookback_ms, time_ms].map(|ms| ms.max(0) as u64 * 1_000_000);
         let execution = MetricsExecution::new(query, Intervals::one(start..end), 0);
-        let found = execute::traceql::metrics(read, &self.view, execution).await?.require_complete()?;
+        let found = execute::traceql::metrics(read, view, execution).await?.require_complete()?;
         let to_sample = |series: Series| {
             let labels =
                 series.labels.iter().map(|(field, value)| (label_of(field), value_text(value).into_owned()));
@@ -147,9 +161,9 @@ impl GroupBackend {
     }
 
     /// Returns the score of each service that has an anomaly.
-    async fn anomalies(&self, time_ms: i64) -> Result<Answer, QueryError> {
+    async fn anomalies(&self, view: &TenantView, time_ms: i64) -> Result<Answer, QueryError> {
         let end = time_ms.max(0) as u64 * 1_000_000;
-        let report = find_anomalies(&self.ruler.data.read, &self.view, end).await?;
+        let report = find_anomalies(&self.ruler.data.read, view, end).await?;
         let mut scores = BTreeMap::new();
         for suspect in
             report.services.iter().filter(|of| of.evidence.iter().any(|evidence| evidence.is_anomaly))

@@ -29,6 +29,7 @@ use oteld_cluster::state::{ClusterState, Roles, Settings};
 use oteld_env::{Backoff, Env, Stages};
 use oteld_store::{OpenError, Store};
 use oteld_types::Signal;
+use oteld_types::widths::TenantWidths;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -388,7 +389,8 @@ fn meta_options(config: &Config, log: MetaLog) -> MetaOptions {
         replication_factor: meta.replication_factor,
         shards: meta.shards,
         expected_storage_nodes: meta.founding_storage_nodes(),
-        split_version: oteld_columnar::model::identity::SPLIT_VERSION,
+        split_version: oteld_columnar::model::split::SPLIT_VERSION,
+        widths: TenantWidths { default: meta.tenant_width, ..TenantWidths::default() },
         retention_seconds: config.retention.seconds(),
     };
     let replace_after = config.meta.replace_after;

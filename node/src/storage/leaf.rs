@@ -9,7 +9,9 @@ use futures_util::future::join_all;
 use oteld_columnar::model::{Shard, Tenant, Window};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::{Cancellation, Env, Priority, Stage};
-use oteld_query::{LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind, Restriction};
+use oteld_query::{
+    LabeledScan, LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind, Restriction,
+};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest, Refusal};
 use oteld_store::Pin;
@@ -156,7 +158,7 @@ impl Leaf {
         };
         progress.enter(SCAN_STAGE);
         let scanning = self.env.stages.time(Stage::Scan);
-        let may_lack = request.may_lack;
+        let LeafRequest { may_lack, labels_tenant, .. } = request;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
         let partitioning = if may_lack { Partitioning::None } else { query.partitioning() };
         let threads = threads_wanted(partitioning, shards.len(), request.partitions_max);
@@ -176,7 +178,13 @@ impl Leaf {
                 let answer = |scan: &Pin, budget: &ScanBudget| {
                     let tenant = tenant.clone();
                     let shards = shards.clone();
-                    restriction.execute(&caches, &LeafContext { scan, tenant, shards, budget, limits }, query)
+                    let context = LeafContext { scan, tenant, shards, budget, limits };
+                    if !labels_tenant {
+                        return restriction.execute(&caches, &context, query);
+                    }
+                    // The caches must not learn of the label.
+                    let scan = &LabeledScan::new(scan, context.tenant.clone());
+                    restriction.execute(&LeafCaches::default(), &LeafContext { scan, ..context }, query)
                 };
                 on_failure.run(|| {
                     let answered = if may_lack {

@@ -69,13 +69,13 @@ impl StubCluster {
     ) -> Result<LeafReply, QueryError> {
         let context = LeafContext {
             scan: &self.rows,
-            tenant: Tenant::new(tenant.name()),
+            tenant: Tenant::new(&tenant.to_string()),
             shards: Arc::new([shard].into()),
             budget: &ScanBudget::unlimited(),
             limits: &self.limits,
         };
         let request = LeafRequest::decode(&request.encode().unwrap()).unwrap();
-        let reply = tenant.restriction().execute(&LeafCaches::default(), &context, &request)?;
+        let reply = tenant.members()[0].restriction.execute(&LeafCaches::default(), &context, &request)?;
         Ok(LeafReply::decode(&reply.encode().unwrap()).unwrap())
     }
 }
@@ -86,7 +86,7 @@ impl LeafClient for StubCluster {
         self.layout_start_unix_nano
     }
 
-    fn shard_count_divisor(&self, _: &Range<u64>) -> u32 {
+    fn width_divisor(&self, _: &TenantView, _: &Range<u64>) -> u32 {
         self.shard_max + 1
     }
 

@@ -41,6 +41,8 @@ mod sampling;
 mod errors;
 mod search;
 mod selectors;
+mod several_tenants;
+mod widths;
 mod senders;
 mod signals;
 mod terminal;

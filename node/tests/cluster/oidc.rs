@@ -85,7 +85,7 @@ async fn claims_are_checked_and_keys_follow_the_provider() {
         ("rows", json!(["{}", "team"]), "invalid access selector"),
         ("rows", json!(["{a='b'}", "{c='d'}"]), "200 OK"),
         ("org", json!({ "id": "" }), "no valid tenant"),
-        ("org", json!({ "id": ["shop", "bank"] }), "several tenants"),
+        ("org", json!({ "id": ["shop", "bank"] }), "200 OK"),
     ] {
         let mut claims = valid.clone();
         claims[claim] = value;

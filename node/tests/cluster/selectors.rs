@@ -29,7 +29,7 @@ const SELECTORS: [&str; 2] = [r#"{k8s_namespace_name="shop"}"#, r#"{k8s_namespac
 /// Every name and text of the hidden rows has this word.
 const HIDDEN: &str = "bank";
 /// The namespace and the name of each service. Two have the same name.
-const SERVICES: [(&str, &str); 5] =
+pub(crate) const SERVICES: [(&str, &str); 5] =
     [("shop", "web"), (HIDDEN, "bank-ledger"), ("shop", "cart"), (HIDDEN, "cart"), ("", "legacy")];
 const TRACES: u64 = 150;
 /// The fields that depend on the work that a query took, or on the current time.
@@ -37,14 +37,14 @@ const VOLATILE_FIELDS: [&str; 7] =
     ["stats", "inspectedBytes", "inspectedTraces", "scanned_minutes", "minTime", "maxTime", "rate"];
 
 /// The items of one signal and resource.
-struct Batch {
-    signal: &'static str,
-    service: usize,
-    items: Vec<Value>,
+pub(crate) struct Batch {
+    pub(crate) signal: &'static str,
+    pub(crate) service: usize,
+    pub(crate) items: Vec<Value>,
 }
 
 /// Returns traces that cross the namespaces in random order, with logs and metrics, for every other time of 75 minutes.
-fn generate(end_unix_nano: u64, parity: u64) -> Vec<Batch> {
+pub(crate) fn generate(end_unix_nano: u64, parity: u64) -> Vec<Batch> {
     let random = Random::from_seed(parity);
     let batch = |signal| (0..SERVICES.len()).map(move |service| Batch { signal, service, items: Vec::new() });
     let [mut traces, mut logs, mut metrics] =
@@ -152,7 +152,7 @@ impl Server {
 }
 
 /// Returns the status and the body, without the [`VOLATILE_FIELDS`].
-async fn answer(request: RequestBuilder) -> String {
+pub(crate) async fn answer(request: RequestBuilder) -> String {
     fn remove_volatile_fields(value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(remove_volatile_fields),
@@ -174,7 +174,7 @@ async fn answer(request: RequestBuilder) -> String {
 }
 
 /// Replaces the placeholders of a request.
-fn expand(path: &str, end_unix_nano: u64) -> String {
+pub(crate) fn expand(path: &str, end_unix_nano: u64) -> String {
     let end = end_unix_nano / SECOND;
     let start = end - 2 * 3600;
     let [first, last] = [start, end]
@@ -189,7 +189,7 @@ fn expand(path: &str, end_unix_nano: u64) -> String {
         .replace("TIMES", &format!("startTime={first}&endTime={last}"))
 }
 
-fn requests() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn requests() -> impl Iterator<Item = (&'static str, &'static str)> {
     REQUESTS.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '))
 }
 
@@ -327,7 +327,7 @@ async fn selectors_and_label_policies_never_grant_more() {
     responds(services(&token, "default:{}"), r#""data":["cart","web"]"#).await;
     responds(services(&token, "default:{service_name!='web'}"), r#""data":["cart"]"#).await;
     responds(services(ADMIN_TOKEN, "default:{},default:{a=}"), "invalid access selector").await;
-    responds(services(ADMIN_TOKEN, "other:{}"), "has no selector for the tenant").await;
+    responds(services(ADMIN_TOKEN, "other:{}"), "has no selector for a tenant").await;
 
     let create = |body: Value| server.request(Method::POST, TOKENS_PATH, ADMIN_TOKEN).json(&body);
     responds(

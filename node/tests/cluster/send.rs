@@ -21,7 +21,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::harness::client;
+use crate::harness::{client, client_builder};
 use crate::process::PATIENCE;
 use crate::unexpected::Unexpected;
 
@@ -149,6 +149,12 @@ pub(crate) async fn post(request: reqwest::RequestBuilder) -> reqwest::Response 
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Front {
+    /// Returns a client whose HTTP requests name these tenants.
+    pub(crate) fn of_tenant(&self, tenants: &str) -> Front {
+        let headers = [("x-scope-orgid".parse().unwrap(), tenants.parse().unwrap())].into_iter().collect();
+        Front { http: client_builder().default_headers(headers).build().unwrap(), ..self.clone() }
+    }
+
     /// Retries a request until it is acknowledged. Panics on a timeout or any error other than 503 or
     /// UNAVAILABLE.
     pub(crate) async fn store(&self, export: &Export, way: Way) {

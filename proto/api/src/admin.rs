@@ -40,6 +40,7 @@ pub mod objects;
 pub mod sampling;
 pub mod settings;
 
+use oteld_types::widths::TenantWidths;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -351,20 +352,25 @@ pub struct OrphanedObjects {
     pub bytes: u64,
 }
 
-/// The range of shards that stores rows from a given event time onward, until the next shard count change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// The range of shards that stores rows from a given event time onward, until the next layout begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardLayout {
     /// First event time covered by the layout, aligned to a two-hour window.
     pub from_unix_nano: u64,
     /// Lowest shard number of the layout; its shards are numbered consecutively.
     pub first_shard: u32,
     pub shards: u32,
+    #[serde(default, skip_serializing_if = "TenantWidths::is_unset")]
+    pub widths: TenantWidths,
 }
 
-/// Request to change the number of shards for future data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// Request to add a layout for future data. An absent field keeps the value of the last layout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeShardCount {
-    pub shards: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub widths: Option<TenantWidths>,
 }
 
 /// Request to change the replication factor.

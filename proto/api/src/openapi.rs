@@ -139,7 +139,7 @@ fn add_cluster(api: &mut Builder) {
     api.change::<admin::MoveShard>(&format!("{SHARDS_PATH}/{{shard}}/move"), "Move a replica");
     api.change::<admin::ChangeReplicas>(admin::REPLICAS_PATH, "Change the replication factor");
     api.get::<Vec<admin::ShardLayout>>(LAYOUTS_PATH, "List shard layouts");
-    api.change::<admin::ChangeShardCount>(LAYOUTS_PATH, "Change the shard count");
+    api.change::<admin::ChangeShardCount>(LAYOUTS_PATH, "Change the shard count or the widths of tenants");
     api.get::<admin::RebalanceStatus>(REBALANCE_PATH, "Get the state of rebalancing");
     api.change::<admin::ChangeRebalance>(REBALANCE_PATH, "Control rebalancing");
     api.get::<Vec<admin::LostShard>>(LOSSES_PATH, "List shards without a quorum");

@@ -12,6 +12,7 @@ pub mod policy;
 pub mod sampling;
 mod search;
 pub mod tombstone;
+pub mod widths;
 
 pub use edition::{FORMAT_EDITION, ForeignEdition, check_edition};
 pub use ids::{

@@ -30,6 +30,7 @@ Scopes:
 Examples:
   otelctl token create --tenant shop --scope write --name collector
   otelctl token create --tenant shop --scope read --selector '{k8s_namespace_name=\"cart\"}'
+  otelctl token create --tenant 'shop|bank' --scope read
   otelctl token create --scope admin --expires 12h")]
     Create {
         /// Grant these scopes, separated by commas.
@@ -83,7 +84,10 @@ pub(crate) async fn run(
         }
         TokenCommand::List => {
             let mut tokens = client.tokens().await?;
-            tokens.retain(|token| global.matches_tenant(token.grant.tenant.as_deref()));
+            tokens.retain(|TokenStatus { grant, .. }| {
+                global.matches_tenant(grant.tenant.as_deref())
+                    || grant.tenants().into_iter().flatten().any(|tenant| global.matches_tenant(Some(tenant)))
+            });
             print(global.output, &tokens, || render(&tokens));
         }
         TokenCommand::Revoke { id } => {

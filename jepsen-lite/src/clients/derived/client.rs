@@ -144,6 +144,10 @@ pub(super) struct Client<'a> {
     pub(super) fronts: &'a [Front],
     pub(super) writes: &'a RefCell<Writes>,
     pub(super) tenant: &'static str,
+    /// Another tenant that its queries also read.
+    pub(super) second_tenant: Option<&'static str>,
+    /// Restricts its queries.
+    pub(super) selector: Option<&'static str>,
     /// The time that a job has to reach a value.
     pub(super) catch_up_max: Duration,
     /// The start of a warning that is known to be true. A response that has it is checked like a complete one.
@@ -163,6 +167,8 @@ impl<'a> Client<'a> {
             fronts: &shared.targets.fronts,
             writes,
             tenant,
+            second_tenant: None,
+            selector: None,
             catch_up_max,
             expected_warning: None,
         }
@@ -282,7 +288,11 @@ impl<'a> Client<'a> {
     pub(super) async fn read(&self, path: &str) -> Option<Value> {
         let Shared { pool, plan, .. } = self.shared;
         let address = &self.some_front().query;
-        let request = Request::get(path).header("x-scope-orgid", self.tenant);
+        let tenants = Vec::from_iter([self.tenant].into_iter().chain(self.second_tenant));
+        let mut request = Request::get(path).header("x-scope-orgid", tenants.join("|"));
+        if let Some(selector) = self.selector {
+            request = request.header("x-prom-label-policy", format!("{}:{selector}", self.tenant));
+        }
         let response = pool.exchange(address, request, Bytes::new(), plan.read_timeout).await.ok()?;
         let body: Value = serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)?;
         let warnings = body["warnings"].as_array().filter(|all| !all.iter().all(|one| self.expects(one)));

@@ -116,8 +116,19 @@ async fn statistics(client: Client<'_>) -> Result<(), LivenessFailure> {
             - 2 * MINUTE;
         client.write_spans(&[Span { id: spans, start_unix_nano: start, has_failed: false }]).await?;
         client.check(&Count::of_statistics(ALL_TIMES), spans).await;
+        check_views(client, spans).await;
     }
     client.until(&Count::of_stored_statistics(), spans).await
+}
+
+/// Reads the tenant's `spans` through a selector that hides them, or together with a tenant that has none.
+async fn check_views(client: Client<'_>, spans: u64) {
+    let count = Count::of_spans(ALL_TIMES);
+    if client.shared.one_in(2) {
+        Client { selector: Some("{service_name='other'}"), ..client }.check(&count, 0).await;
+    } else {
+        Client { second_tenant: Some(ROLLUPS), ..client }.check(&count, spans).await;
+    }
 }
 
 /// Has old windows sampled, which must keep the failed traces and the statistics of all.

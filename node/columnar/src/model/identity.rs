@@ -3,16 +3,16 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_types::internal_tenant::{owner_of, owner_of_sampled};
-use oteld_types::{Shard, Signal, Window};
+use oteld_types::{Shard, Signal};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::metric::{Metric, MetricKind, Series, Temporality};
 use super::resource::{Resource, Scope};
+use super::split::Split;
 use super::value::{AnyValue, Attributes};
 
 /// The name of a tenant. All telemetry belongs to exactly one tenant.
@@ -98,63 +98,11 @@ impl RequestId {
     }
 }
 
-/// The [`Split::version`] of new clusters.
-pub const SPLIT_VERSION: u32 = 1;
-
-/// A sharding rule: deterministically hashes rows to a contiguous range of shards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Split {
-    /// Version of the sharding algorithm, fixed when the cluster is created; see [`SPLIT_VERSION`].
-    pub version: u32,
-    /// The lowest shard number that this sharding rule assigns rows to.
-    pub first: Shard,
-    /// The number of shards.
-    pub shards: u32,
-}
-
-/// The history of sharding rules, looked up by a row's event time. A new shard count applies only to future
-/// time windows, so a retried request maps to the same shards before and after the change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Splits {
-    pub first: Split,
-    /// The sharding rules after `first`, oldest first, each with the time window in which it takes effect.
-    pub later: Vec<(Window, Split)>,
-}
-
-impl Splits {
-    /// Returns the sharding rule for rows with the given event time.
-    pub fn at(&self, time_unix_nano: u64) -> Split {
-        let mut later = self.later.iter().rev();
-        let holds = later.find(|(from, _)| from.start_unix_nano() <= time_unix_nano);
-        holds.map_or(self.first, |(_, split)| *split)
-    }
-
-    /// Returns the greatest common divisor of the shard counts of the rules that apply in a range of event times.
-    pub fn common_divisor(&self, time_unix_nano: &Range<u64>) -> u32 {
-        fn gcd(a: u32, b: u32) -> u32 {
-            if b == 0 { a } else { gcd(b, a % b) }
-        }
-        let later = self.later.iter().filter(|(from, _)| time_unix_nano.contains(&from.start_unix_nano()));
-        later.map(|(_, split)| split.shards).fold(self.at(time_unix_nano.start).shards, gcd)
-    }
-
-    /// Returns all sharding rules, oldest first.
-    pub fn all(&self) -> impl Iterator<Item = Split> {
-        std::iter::once(self.first).chain(self.later.iter().map(|(_, split)| *split))
-    }
-}
-
 impl Split {
     /// Returns the shard of a series. The metrics of one resource are spread over a few shards by metric
     /// name.
     pub fn shard_of_series(self, tenant: &Tenant, resource: &Resource, metric_name: &str) -> Shard {
         self.shard_of_route(series_route(tenant, resource, spread_of(metric_name)))
-    }
-
-    /// Returns the shard of a series from the hash that [`SeriesRouter::route`] computes.
-    #[inline]
-    pub fn shard_of_route(self, route: u64) -> Shard {
-        Shard(self.first.0 + (route % u64::from(self.shards)) as u32)
     }
 
     /// Returns the shard of a log record. Each stream is spread over a few shards by request id, to avoid hot
@@ -184,6 +132,13 @@ impl Split {
     fn shard(self, hash: CanonicalHash) -> Shard {
         self.shard_of_route(hash.finish_64())
     }
+}
+
+/// Returns the hash that chooses the shards of a tenant with a width. Its internal tenants have the same shards.
+pub(super) fn tenant_seed(tenant: &Tenant) -> u64 {
+    let mut hash = CanonicalHash::new(b"shard/tenant");
+    hash.string(owner_of(&tenant.0));
+    hash.finish_64()
 }
 
 fn spread_of(metric_name: &str) -> u64 {
@@ -474,7 +429,10 @@ impl CanonicalHash {
 
 #[cfg(test)]
 mod tests {
+    use oteld_types::Window;
+
     use super::*;
+    use crate::model::Splits;
 
     #[test]
     fn identities_are_pinned() {
@@ -483,7 +441,7 @@ mod tests {
             Resource { attributes: [("service.name", "cart")].into_iter().collect(), ..Resource::default() };
         let stream = stream_id(&tenant, &resource, &Scope::default());
         let request = request_id_of(&tenant, Signal::Logs, b"bytes");
-        let split = Split { version: 1, first: Shard(0), shards: 64 };
+        let split = Split::whole(1, Shard(0), 64);
         assert_eq!(
             (
                 stream.to_string(),
@@ -539,7 +497,7 @@ mod tests {
 
     #[test]
     fn event_time_selects_the_shard_layout() {
-        let split = |first, shards| Split { version: 1, first: Shard(first), shards };
+        let split = |first, shards| Split::whole(1, Shard(first), shards);
         let first = split(0, 64);
         let second = split(64, 128);
         let third = split(192, 4);

@@ -13,12 +13,13 @@ pub mod resource;
 pub mod rows;
 pub mod sample;
 pub mod span;
+pub mod split;
 mod text;
 pub mod value;
 pub mod weight;
 
 pub use applied::AppliedBodies;
-pub use identity::{RequestId, SeriesId, Split, Splits, StreamId, Tenant};
+pub use identity::{RequestId, SeriesId, StreamId, Tenant};
 pub use log::{LogLine, LogRecord, RecordClassifier};
 pub use metric::{
     Exemplar, ExponentialBuckets, ExponentialHistogram, Histogram, Metric, MetricKind, Point, PointValue,
@@ -26,9 +27,10 @@ pub use metric::{
 };
 pub use native_histogram::{ResetHint, SparseBuckets, SparseHistogram};
 pub use recent_strings::RecentStrings;
-pub use resource::{Resource, SERVICE_NAME, Scope, Stream, service_name};
+pub use resource::{Resource, SERVICE_NAME, Scope, Stream, TENANT_LABEL, service_name};
 pub use rows::{LogRow, MetricRow, Rows, SpanRow};
 pub use span::{Span, SpanEvent, SpanLink};
+pub use split::{Split, Splits};
 pub use text::value_text;
 pub use value::{AnyValue, Attributes, leads_to, path_prefixes};
 

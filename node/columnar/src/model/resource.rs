@@ -18,6 +18,9 @@ pub struct Resource {
 /// The resource attribute that names a service (OpenTelemetry semantic conventions).
 pub const SERVICE_NAME: &str = "service.name";
 
+/// The attribute and label that names the tenant in a query over several tenants, the same as in Mimir and Loki.
+pub const TENANT_LABEL: &str = "__tenant_id__";
+
 /// Returns a resource's `service.name`, or an empty string if it is not set. Only metrics can lack it: fronts add it to
 /// the resources of logs and spans.
 #[inline]

@@ -79,6 +79,8 @@ pub struct ColumnBatch<'a> {
     pub chunk: Option<usize>,
     times: OnceCell<Vec<u64>>,
     streams: OnceCell<StreamColumn<'a>>,
+    /// The streams that [`ColumnBatch::with_streams`] has put in place of the stored ones.
+    replaced: Option<&'a [Arc<Stream>]>,
 }
 
 /// Like the unstable `OnceCell::get_or_try_init`.
@@ -110,6 +112,7 @@ impl<'a> ColumnBatch<'a> {
             chunk: None,
             times: OnceCell::new(),
             streams: OnceCell::new(),
+            replaced: None,
         })
     }
 
@@ -206,6 +209,27 @@ impl<'a> ColumnBatch<'a> {
         };
         subset.retain(mask);
         subset
+    }
+
+    /// Returns the same rows with other streams. `replaced` is parallel to [`StreamColumn::streams`].
+    pub fn with_streams<'b>(self, replaced: &'b [Arc<Stream>]) -> Result<ColumnBatch<'b>, FormatError>
+    where
+        'a: 'b,
+    {
+        let indices = self.streams()?.indices.clone();
+        let entries = (0..replaced.len() as u32).collect();
+        let streams = StreamColumn { streams: replaced.iter().collect(), indices, entries }.into();
+        let ColumnBatch { page, attributes, rows, unverified, chunk, times, .. } = self;
+        Ok(ColumnBatch {
+            page,
+            attributes,
+            rows,
+            unverified,
+            chunk,
+            times,
+            streams,
+            replaced: Some(replaced),
+        })
     }
 
     /// Returns the stored page or batch, and the positions of the selected rows in it.
@@ -358,7 +382,10 @@ impl<'a> ColumnBatch<'a> {
     /// Returns [`StreamColumn::streams`] as a list that has fields.
     pub fn stream_list(&self) -> Result<StreamList<'_>, FormatError> {
         let entries = &self.streams()?.entries;
-        Ok(StreamList { dictionary: self.page.streams, index: self.page.stream_index, entries })
+        Ok(match self.replaced {
+            Some(dictionary) => StreamList { dictionary, index: None, entries },
+            None => StreamList { dictionary: self.page.streams, index: self.page.stream_index, entries },
+        })
     }
 
     /// Returns a field of each row's stream.
@@ -501,15 +528,32 @@ impl<'a> ColumnBatch<'a> {
         cached(self.attributes, || AttributeTable::read(self.page))
     }
 
+    fn materialize(&self, projection: &Projection<'_>) -> Result<Rows, FormatError> {
+        let mut rows = self.page.read(&self.positions().selection(), projection)?;
+        if let Some(replaced) = self.replaced {
+            let streams = self.streams()?.indices.iter().map(|index| replaced[*index as usize].clone());
+            match &mut rows {
+                Rows::Logs(rows) => {
+                    rows.iter_mut().zip(streams).for_each(|(row, stream)| row.stream = stream)
+                }
+                Rows::Traces(rows) => {
+                    rows.iter_mut().zip(streams).for_each(|(row, stream)| row.stream = stream)
+                }
+                Rows::Metrics(_) => {}
+            }
+        }
+        Ok(rows)
+    }
+
     /// Materializes the selected log records; none if the batch holds spans.
     pub fn logs(&self, projection: &Projection<'_>) -> Result<Vec<LogRow>, FormatError> {
-        let rows = self.page.read(&self.positions().selection(), projection)?;
+        let rows = self.materialize(projection)?;
         Ok(if let Rows::Logs(rows) = rows { rows } else { Vec::new() })
     }
 
     /// Materializes the selected spans; none if the batch holds log records.
     pub fn spans(&self, projection: &Projection<'_>) -> Result<Vec<SpanRow>, FormatError> {
-        let rows = self.page.read(&self.positions().selection(), projection)?;
+        let rows = self.materialize(projection)?;
         Ok(if let Rows::Traces(rows) = rows { rows } else { Vec::new() })
     }
 }

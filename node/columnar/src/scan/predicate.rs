@@ -9,7 +9,7 @@ use super::{StreamList, Times};
 use crate::index::text::SubstringFilter;
 use crate::model::{Stream, leads_to};
 
-type StreamTest<'a> = Box<dyn Fn(StreamList<'_>) -> Vec<bool> + 'a>;
+type StreamTest<'a> = dyn Fn(StreamList<'_>) -> Vec<bool> + 'a;
 
 /// A necessary condition for a log record or span to affect a query.
 ///
@@ -20,7 +20,7 @@ pub enum Predicate<'a> {
     /// The row's resource and scope satisfy `matches`, which returns one result per stream. `description` appears in plans.
     Stream {
         description: String,
-        matches: StreamTest<'a>,
+        matches: Box<StreamTest<'a>>,
     },
     /// The row has a matching attribute.
     Attribute(KeyPattern<'a>, ValueTest<'a>),
@@ -60,7 +60,7 @@ pub enum Predicate<'a> {
 }
 
 /// The ids of the segments whose rows can add nothing to a listing.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ListedSegments(pub BTreeSet<u64>);
 
 /// Selects attributes by key. A query language may map several keys to one name.
@@ -106,6 +106,37 @@ impl<'a> Predicate<'a> {
         matches: impl Fn(StreamList<'_>) -> Vec<bool> + 'a,
     ) -> Self {
         Predicate::Stream { description: description.into(), matches: Box::new(matches) }
+    }
+
+    /// Returns a copy in which `replace` has converted the description and the test of each [`Predicate::Stream`].
+    pub fn map_streams<'p>(
+        &'p self,
+        replace: &dyn Fn(&'p str, &'p StreamTest<'p>) -> Predicate<'p>,
+    ) -> Predicate<'p> {
+        let map_all = |parts: &'p [Self]| parts.iter().map(|part| part.map_streams(replace)).collect();
+        match self {
+            Predicate::Stream { description, matches } => replace(description, &**matches),
+            Predicate::And(parts) => Predicate::And(map_all(parts)),
+            Predicate::Or(parts) => Predicate::Or(map_all(parts)),
+            Predicate::Search { body, others, negative } => Predicate::Search {
+                body: body.clone(),
+                others: Box::new(others.map_streams(replace)),
+                negative: *negative,
+            },
+            Predicate::True => Predicate::True,
+            Predicate::Attribute(key, test) => Predicate::Attribute(*key, test.clone()),
+            Predicate::EventAttribute(key, test) => Predicate::EventAttribute(*key, test.clone()),
+            Predicate::Level(range) => Predicate::Level(range.clone()),
+            Predicate::Duration(range) => Predicate::Duration(range.clone()),
+            Predicate::Time(times) => Predicate::Time(times.clone()),
+            Predicate::TraceIds(ids) => Predicate::TraceIds(ids.clone()),
+            Predicate::TraceIdRange(range) => Predicate::TraceIdRange(range.clone()),
+            Predicate::Body(filter) => Predicate::Body(filter.clone()),
+            Predicate::ParsedValue(value) => Predicate::ParsedValue(value),
+            Predicate::Text(filter) => Predicate::Text(filter.clone()),
+            Predicate::Number(number) => Predicate::Number(*number),
+            Predicate::Unlisted(segments) => Predicate::Unlisted(segments.clone()),
+        }
     }
 
     /// Returns the simplified conjunction of `parts`.

@@ -42,6 +42,11 @@ impl<'a> SeriesSamples<'a> {
         (!rows.is_empty()).then(|| SeriesSamples::new(self.series, self.samples, rows))
     }
 
+    /// Returns the same points as those of `series`.
+    pub fn of_series(self, series: &'a Arc<Series>) -> Self {
+        SeriesSamples { series, ..self }
+    }
+
     /// Returns the indices of the points.
     pub fn rows(&self) -> Range<usize> {
         0..self.times_unix_nano.len()

@@ -95,7 +95,7 @@ impl Front {
 
     /// Decodes, routes and encodes a request.
     fn batch(&self, message: &[u8]) -> Batch {
-        let splits = Splits { first: Split { version: 1, first: Shard(0), shards: 8 }, later: Vec::new() };
+        let splits = Splits { first: Split::whole(1, Shard(0), 8), later: Vec::new() };
         let request = RequestId(1);
         let tenant = &self.tenant;
         let part =

@@ -55,6 +55,10 @@ impl Subquery {
         self.hashed = Arc::default();
     }
 
+    pub fn has_result(&self) -> bool {
+        self.ids.is_some()
+    }
+
     /// Fails if the subquery has not run, because the caller has no time range for it.
     pub fn result(&self) -> Result<TraceIds, QueryError> {
         let unsupported = || QueryError::not_supported("a semi-join in a deletion or an export");

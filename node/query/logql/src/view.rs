@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_columnar::model::conventions::exception_keys;
-use oteld_columnar::model::{AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId, leads_to};
+use oteld_columnar::model::{
+    AnyValue, Attributes, LogRecord, LogRow, Scope, Stream, StreamId, TENANT_LABEL, leads_to,
+};
 use oteld_columnar::scan::StreamField;
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::text::value_text;
@@ -45,8 +47,9 @@ const UNKNOWN_SERVICE: &str = "unknown_service";
 
 /// Resource attributes that become stream labels: Loki's default
 /// (`distributor.otlp.default_resource_attributes_as_index_labels`), plus `cloud.platform` from newer Loki
-/// versions.
-const STREAM_ATTRIBUTES: [&str; 19] = [
+/// versions, and the tenant label.
+const STREAM_ATTRIBUTES: [&str; 20] = [
+    TENANT_LABEL,
     "service.name",
     "service.namespace",
     "service.instance.id",

@@ -41,6 +41,7 @@ mod target_info;
 mod tests;
 pub mod translate;
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -127,6 +128,9 @@ pub struct Selector {
     pub access: Access,
     /// The time ranges to read from rollups, in ascending order. Raw points are read only after the last one.
     pub rollups: Vec<RollupSpan>,
+    /// In a query over several tenants, the `rollups` of each; see [`SamplesRequest::of_tenant`].
+    #[serde(skip)]
+    pub tenant_rollups: BTreeMap<String, Vec<RollupSpan>>,
     /// Where the running totals of delta series begin; `None` if the query uses only their changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<Totals>,
@@ -158,6 +162,29 @@ impl Selector {
 /// A request for the samples of a query's selectors.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SamplesRequest(pub Vec<Selector>);
+
+impl SamplesRequest {
+    /// Returns the request for one tenant of a query over several.
+    pub fn of_tenant(&self, tenant: &str) -> Self {
+        let of_tenant = |selector: &Selector| {
+            let mut selector = selector.clone();
+            selector.rollups = selector.tenant_rollups.remove(tenant).unwrap_or_default();
+            selector
+        };
+        SamplesRequest(self.0.iter().map(of_tenant).collect())
+    }
+
+    /// Returns an event time before which the request reads no point and no rollup, in Unix nanoseconds.
+    pub fn earliest_unix_nano(&self) -> u64 {
+        let earliest = |selector: &Selector| {
+            let of_totals = selector.totals.map(|totals| totals.windows(&selector.windows).start_ms());
+            let of_rollups = selector.rollups.first().map(|span| span.time_ms().start);
+            [of_totals, of_rollups].into_iter().flatten().fold(selector.windows.start_ms(), i64::min)
+        };
+        let start_ms = self.0.iter().map(earliest).min().unwrap_or(0);
+        leaf::nanos_after(start_ms.saturating_sub(1)).saturating_sub(model::MARGIN_NANOS)
+    }
+}
 
 /// A request for names, labels or metadata of the series that have a point in `(start_ms, end_ms]` and match any
 /// of `selectors`. An empty selector list matches all series.

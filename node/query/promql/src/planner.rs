@@ -300,6 +300,7 @@ impl Planner<'_> {
             aggregation: None,
             access,
             rollups: Vec::new(),
+            tenant_rollups: Default::default(),
             totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_changes)),
             conclusions: None,
             horizon_ms: None,

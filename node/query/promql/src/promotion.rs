@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use oteld_columnar::model::{AnyValue, Metric, Resource, Scope, Series};
+use oteld_columnar::model::{AnyValue, Metric, Resource, Scope, Series, TENANT_LABEL};
 use oteld_query_foundation::text::value_text;
 
 use super::labels::{Labels, METRIC_NAME};
@@ -168,8 +168,10 @@ impl Promotion {
             }
         }
         let value = |name: &str| self.slot(name).and_then(|slot| values[slot].as_deref()).unwrap_or_default();
-        let sender =
-            values[JOB_SLOT].is_some().then(|| Sender::new(|seed, name| Sender::hash(seed, value(name))));
+        let tenant = resource.attributes.get_str(TENANT_LABEL).unwrap_or_default();
+        let sender = values[JOB_SLOT]
+            .is_some()
+            .then(|| Sender::new(tenant, |seed, name| Sender::hash(seed, value(name))));
         ResourceLabels { values: values.into(), has_own_instance: has_own_instance(resource), sender }
     }
 

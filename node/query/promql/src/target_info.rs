@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
 
+use oteld_columnar::model::TENANT_LABEL;
 use oteld_columnar::scan::{PointProjection, ScanScope};
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::labels::cancellable_cmp;
@@ -14,7 +15,7 @@ use super::leaf::check_limit;
 use super::merge::Series;
 use super::model::instants::millis;
 use super::promotion::Promotion;
-use super::translate::{INSTANCE, JOB, target_info_labels};
+use super::translate::{INSTANCE, JOB, TARGET_LABELS, target_info_labels};
 use super::{LeafSeries, STALE, Selector};
 
 /// `target_info` has one sample per interval of this length in which its resource reported data.
@@ -31,7 +32,7 @@ pub(crate) fn leaf(
 ) -> Result<Vec<LeafSeries>, QueryError> {
     let windows = &selector.windows;
     let taken = |labels: &Labels| {
-        let identity = [METRIC_NAME, JOB, INSTANCE];
+        let identity = [METRIC_NAME, JOB, INSTANCE, TENANT_LABEL];
         if selector.whole_targets { matchers.matches_on(labels, &identity) } else { matchers.matches(labels) }
     };
     let mut seen: BTreeMap<Labels, BTreeMap<i64, i64>> = BTreeMap::new();
@@ -94,7 +95,7 @@ pub(crate) fn keep_last_per_interval(times: &mut Vec<i64>, values: &mut Vec<f64>
 pub(crate) fn keep_newest(selected: &mut [Series]) {
     let mut targets: HashMap<Labels, Vec<&mut Series>> = HashMap::new();
     for series in selected.iter_mut().filter(|series| series.is_synthesized) {
-        targets.entry(series.labels.only(&[JOB, INSTANCE])).or_default().push(series);
+        targets.entry(series.labels.only(&TARGET_LABELS)).or_default().push(series);
     }
     for mut resources in targets.into_values().filter(|resources| resources.len() > 1) {
         // For equal timestamps the greatest label set wins, regardless of reply order.

@@ -233,6 +233,7 @@ async fn selections_equal_the_model() {
         let request = SamplesRequest(vec![Selector {
             access: Default::default(),
             rollups: Vec::new(),
+            tenant_rollups: Default::default(),
             totals: None,
             matchers: selectors.remove(0),
             windows: Windows::whole(start_ms, end_ms),

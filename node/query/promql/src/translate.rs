@@ -11,7 +11,7 @@
 use std::borrow::Cow;
 
 use itertools::Itertools;
-use oteld_columnar::model::{AnyValue, Metric, MetricKind, Resource, SERVICE_NAME, Scope};
+use oteld_columnar::model::{AnyValue, Metric, MetricKind, Resource, SERVICE_NAME, Scope, TENANT_LABEL};
 use oteld_query_foundation::text::value_text;
 
 use super::labels::{Labels, METRIC_NAME};
@@ -23,6 +23,8 @@ pub const TARGET_INFO: &str = "target_info";
 /// The `job` label, which together with `instance` identifies a resource.
 pub(crate) const JOB: &str = "job";
 pub(crate) const INSTANCE: &str = "instance";
+/// The labels that identify a target. Tenants can have targets of the same name.
+pub(crate) const TARGET_LABELS: [&str; 3] = [JOB, INSTANCE, TENANT_LABEL];
 
 /// The label that holds the name of an instrumentation scope.
 pub(crate) const SCOPE_NAME: &str = "otel_scope_name";
@@ -228,7 +230,7 @@ pub fn label_name(key: &str) -> Option<String> {
 
 /// Returns whether a resource has a `target_info` series: it needs a job or an instance, and other attributes.
 pub fn has_target_info(resource: &Resource) -> bool {
-    resource.attributes.iter().any(|(key, _)| !IDENTIFYING.contains(&key))
+    resource.attributes.iter().any(|(key, _)| !IDENTIFYING.contains(&key) && key != TENANT_LABEL)
         && (resource.attributes.get(SERVICE_NAME).is_some() || instance(resource).is_some())
 }
 

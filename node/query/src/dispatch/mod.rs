@@ -2,6 +2,7 @@
 //!
 //! Callers use the typed [`Request`]. Only the transport sees the enums [`LeafRequest`] and [`LeafReply`].
 
+mod extent;
 mod subqueries;
 
 use oteld_analysis::errors::join;
@@ -17,6 +18,7 @@ use oteld_traceql as traceql;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+pub use self::extent::Extent;
 use crate::sampling::{self, SampledScan};
 use crate::{deletion, export};
 use crate::{semi_join, usage};

@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::remote_write::Auxiliary;
-use oteld_columnar::model::{Resource, Scope, Series};
+use oteld_columnar::model::{Resource, Scope, Series, TENANT_LABEL};
 use oteld_logql::view::label_name;
 use oteld_promql::promotion::Promotion;
 use oteld_promql::{Labels, Matchers, parse_selector};
@@ -96,7 +96,9 @@ fn compile(text: &str, limits: &Limits) -> Result<Selector, QueryError> {
     matchers.remove(own_name);
 
     // These labels belong to no stored series, so a negative matcher would hide nothing.
-    let is_derived = |name: &str| name.starts_with("__") || ["le", "quantile"].contains(&name);
+    let is_derived = |name: &str| {
+        name.starts_with("__") || name.ends_with(TENANT_LABEL) || ["le", "quantile"].contains(&name)
+    };
     let mut selector = Selector::new();
     for matcher in matchers {
         if is_derived(&matcher.name) {
@@ -205,6 +207,7 @@ mod tests {
             "{a=~\"(\"}",
             "{__name__!=\"a\"}",
             "{\"a\"}",
+            "{original___tenant_id__=\"\"}",
             "{le!=\"1\"}",
         ] {
             let error = filter(&[&["{}", text]]).err().unwrap_or_else(|| panic!("{text} is accepted"));

@@ -71,29 +71,9 @@ impl Restriction {
 /// Returns whether a request reveals nothing but rows. A new request is refused until it is listed here.
 fn reads_only_rows(request: &LeafRequest) -> bool {
     use LeafRequest::*;
-    let is_metrics = matches!(request, Samples(_) | Catalog(_) | Exemplars(_) | Cardinality(_));
-    let is_logs =
-        matches!(request, LogEntries(_) | LogSamples(_) | LogStreams(_) | LogVolumes(_) | Patterns(_));
-    let is_traces = matches!(
-        request,
-        Search(_)
-            | Traces(_)
-            | Names(_)
-            | Dependencies(_)
-            | SpanMetrics(_)
-            | Compare(_)
-            | Similar(_)
-            | Operations(_)
-    );
-    let is_errors = matches!(request, Errors(_) | Exceptions(_) | SpanErrors(_) | LogErrors(_));
     let is_statistics = matches!(
         request,
         Fingerprints(_) | Checkpoints(_) | Counts(_) | Stored(_) | Compute(_) | Links(_) | LinkedCalls(_)
     );
-    is_metrics
-        || is_logs
-        || is_traces
-        || is_errors
-        || is_statistics
-        || matches!(request, TraceIds(_) | Export(_) | Versions(_))
+    request.merges_across_tenants() || is_statistics || matches!(request, Export(_))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_columnar::model::{Resource, Scope, Span, SpanRow, Stream, StreamId};
+use oteld_columnar::model::{Resource, Scope, Span, SpanRow, Stream, StreamId, TENANT_LABEL};
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,20 @@ pub struct TracesReply {
     spans: Vec<(u32, Span)>,
 }
 
+impl TracesReply {
+    /// Returns the tenant label of the spans; empty if they have none.
+    pub(crate) fn tenant(&self) -> &str {
+        self.streams
+            .first()
+            .and_then(|(_, resource, _)| resource.attributes.get_str(TENANT_LABEL))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn span_count(&self) -> usize {
+        self.spans.len()
+    }
+}
+
 /// Reads this storage node's spans of the requested traces.
 pub fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<TracesReply, QueryError> {
     let mut reply = TracesReply::default();
@@ -51,8 +65,8 @@ pub fn leaf(context: &LeafContext<'_>, request: &TracesRequest) -> Result<Traces
     Ok(reply)
 }
 
-/// Merges the storage nodes' spans by trace id, deduplicated and sorted by (start, span id, kind). Fails
-/// above [`SPANS_MAX`].
+/// Merges the storage nodes' spans by trace id, deduplicated and sorted by (start, span id, kind). Of two copies
+/// of a span, that of the later reply remains. Fails above [`SPANS_MAX`].
 pub fn merge(replies: Vec<TracesReply>) -> Result<BTreeMap<[u8; 16], Vec<SpanRow>>, QueryError> {
     let mut streams: BTreeMap<StreamId, Arc<Stream>> = BTreeMap::new();
     let mut spans: BTreeMap<_, SpanRow> = BTreeMap::new();

@@ -44,6 +44,7 @@ mod execution;
 pub mod metrics;
 pub mod names;
 pub mod search;
+pub mod scattered;
 pub mod series;
 
 #[cfg(test)]

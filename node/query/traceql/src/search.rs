@@ -188,7 +188,7 @@ pub fn merge(replies: Vec<SearchReply>, limit: usize) -> SearchReply {
 
 impl TraceSummary {
     /// Estimates the memory size in bytes.
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let attributes = |pairs: &[(String, AnyValue)]| {
             size_of_val(pairs)
                 + pairs.iter().map(|(key, value)| key.len() + value.memory_bytes()).sum::<usize>()

@@ -51,6 +51,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
                 shards: _,
                 expected_storage_nodes: _,
                 split_version: _,
+                widths: _,
                 retention_seconds: _,
             },
         cluster: _,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::command::Command;
-use oteld_columnar::model::{Rows, Shard, Signal, SpanRow, Tenant, Window};
+use oteld_columnar::model::{Rows, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::sampling::{MARGIN_NANOS, SelectRequest};
 use oteld_query::versions::VersionsRequest;
@@ -162,11 +162,11 @@ impl SamplingTasks {
         }
         // Calls at the start of the next window have their parents in this one.
         self.statistics.store_spans(tenant, start..end + MARGIN_NANOS).await?;
-        let splits = splits(&self.view)?;
+        let splits = splits(&self.view, tenant)?;
         let mut counts = TailCounts::default();
         let split = splits.at(start);
         let follows_sampled = sampled_until_unix_nano == start && splits.at(start.saturating_sub(1)) == split;
-        for shard in (split.first.0..split.first.0 + split.shards).map(Shard) {
+        for shard in split.shards() {
             let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled };
             let mut retained = self.data.query(tenant, request).await?;
             // Neighbouring ids share a block of pages.

@@ -40,7 +40,7 @@ pub(super) async fn choose_sample(
 ) -> Result<Option<ShardSample>, QueryError> {
     let Context { state, tenant, .. } = context;
     // The search for a baseline can reach into earlier layouts.
-    let of = state.leaf_client.shard_count_divisor(&(0..periods[0].end.max(periods[1].end)));
+    let of = state.leaf_client.width_divisor(tenant, &(0..periods[0].end.max(periods[1].end)));
     if of == 1 || !state.leaf_client.supports(Feature::Estimates) {
         return Ok(None);
     }

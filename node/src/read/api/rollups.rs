@@ -12,8 +12,7 @@ use crate::read::execute::run_merged;
 pub(super) async fn status(ApiRequest(context, NoParameters {}): ApiRequest<NoParameters>) -> ApiResult {
     let state = &context.state;
     let tenant = &context.tenant;
-    tenant.unrestricted()?;
-    let policy = state.leaf_client.rollup_policy(tenant);
+    let policy = state.leaf_client.rollup_policy(tenant.unrestricted()?);
     let end = Day::first_unfinished(context.now_unix_nano);
     let mut body = Rollups { resolutions: Vec::new(), warnings: Vec::new() };
     if !policy.tiers.is_empty() {

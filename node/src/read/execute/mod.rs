@@ -11,16 +11,20 @@ pub(crate) mod statistics;
 pub(crate) mod service_totals;
 pub(crate) mod errors;
 pub(super) mod result_cache;
+mod scattered;
 mod semi_join;
 
 use oteld_env::Stage;
-use oteld_query::{Merge, QueryError, Request};
+use oteld_query::{LeafRequest, Merge, QueryError, Request};
 
-use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::leaf_client::{LeafOptions, LeafResponses, QueryOutcome, ReadState};
 use crate::read::profile::time_stage;
 use crate::tenancy::TenantView;
 
-/// Runs `request` on all shards, and returns the replies in any order.
+const PARTS_OF_TRACES: &str =
+    "this query is evaluated within each tenant, so it treats a trace that crosses tenants as several traces";
+
+/// Runs `request` on the shards of a view, and returns the replies in any order.
 ///
 /// This function is compiled for each request type, so logic that all requests share belongs in the fan-out.
 pub(crate) async fn run<R: Request>(
@@ -29,7 +33,19 @@ pub(crate) async fn run<R: Request>(
     request: R,
     options: LeafOptions,
 ) -> Result<QueryOutcome<Vec<R::Reply>>, QueryError> {
-    semi_join::send(state, tenant, request.into(), options).await?.try_map(R::replies)
+    send(state, tenant, request.into(), options).await?.try_map(R::replies)
+}
+
+async fn send(
+    state: &ReadState,
+    tenant: &TenantView,
+    request: LeafRequest,
+    options: LeafOptions,
+) -> Result<LeafResponses, QueryError> {
+    let splits_traces = tenant.has_several() && request.evaluates_whole_traces();
+    let mut outcome = semi_join::send(state, tenant, request, options).await?;
+    outcome.incomplete.extend(splits_traces.then(|| PARTS_OF_TRACES.to_owned()));
+    Ok(outcome)
 }
 
 /// Same as [`run`], but returns no replies if the query reads no rows and thus has no request.

@@ -65,7 +65,8 @@ pub(crate) async fn execute_cached<T: Send + 'static>(
     let whole = if query.is_instant { whole } else { whole.with_horizon(horizon_ms) };
     // The changes do not include the rollups of expired points.
     let cacheable = whole.range_query(&query.text).filter(|query| {
-        !state.leaf_client.rollup_policy(tenant).may_read_expired(query.time_unix_nano.start)
+        let mut policies = tenant.tenants().map(|tenant| state.leaf_client.rollup_policy(tenant));
+        !policies.any(|policy| policy.may_read_expired(query.time_unix_nano.start))
     });
     let Some(refresh) = result_cache::refresh(state, tenant, cacheable, options).await? else {
         return execute(state, tenant, options, whole, respond).await;
@@ -137,7 +138,7 @@ fn complete(
 /// Notes the metrics of `plan` for the usage report.
 fn record_reads(state: &ReadState, tenant: &TenantView, options: LeafOptions, plan: &Plan) {
     if let Some(reads) = state.leaf_client.metric_reads().filter(|_| !options.skips_usage) {
-        reads.record(tenant.name(), read_keys(plan));
+        tenant.tenants().for_each(|tenant| reads.record(&tenant.0, read_keys(plan)));
     }
 }
 
@@ -153,7 +154,7 @@ pub(crate) async fn execute<T: Send + 'static>(
     record_reads(state, tenant, options, &plan);
     let mut warnings = use_rollups(state, tenant, options, &mut plan).await?;
     let names_statistics = |key: String| key.strip_prefix('=').is_some_and(is_statistics_name);
-    if tenant.unrestricted().is_err() && read_keys(&plan).any(names_statistics) {
+    if tenant.is_restricted() && read_keys(&plan).any(names_statistics) {
         warnings.insert(HIDDEN_STATISTICS.to_owned());
     }
     let mut execution = Execution::new(plan);
@@ -212,11 +213,16 @@ async fn use_rollups(
     options: LeafOptions,
     plan: &mut Plan,
 ) -> Result<BTreeSet<String>, QueryError> {
-    let policy = state.leaf_client.rollup_policy(tenant);
-    let Some(request) = plan.coverage_request(&policy).filter(|_| !options.only_raw) else {
-        return Ok(BTreeSet::new());
-    };
-    let replies = run(state, tenant, request, options).await?;
-    let coverage = merge(state, move || replies.map(Coverage::merge_all)).await;
-    Ok(plan.use_rollups(&policy, &coverage.value).into_iter().chain(coverage.incomplete).collect())
+    let mut warnings = BTreeSet::new();
+    for (name, own) in tenant.each() {
+        let policy = state.leaf_client.rollup_policy(name);
+        let Some(request) = plan.coverage_request(&policy).filter(|_| !options.only_raw) else { continue };
+        let replies = run(state, &own, request, options).await?;
+        let coverage = merge(state, move || replies.map(Coverage::merge_all)).await;
+        warnings.extend(plan.use_rollups(&policy, &coverage.value).into_iter().chain(coverage.incomplete));
+        if tenant.has_several() {
+            plan.assign_rollups(&name.0);
+        }
+    }
+    Ok(warnings)
 }

@@ -7,23 +7,40 @@ use oteld_query::{LeafRequest, QueryError, Request};
 use tokio::time::Instant;
 
 use super::merge;
-use crate::read::leaf_client::{LeafOptions, LeafResponses, ReadState};
+use crate::read::leaf_client::{LeafOptions, LeafResponses, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
-/// Sends `request` to all shards, after its subqueries. All of them share the timeout.
+/// An id in the result of a subquery, and its serialized copy in the request.
+const BYTES_PER_ID: usize = 64;
+
+/// Sends `request` to the storage nodes, after its subqueries. All of them share the timeout.
 pub(super) async fn send(
     state: &ReadState,
     tenant: &TenantView,
     mut request: LeafRequest,
     options: LeafOptions,
 ) -> Result<LeafResponses, QueryError> {
-    if request.subqueries().is_empty() {
+    if request.subqueries().iter().all(|(subquery, ..)| subquery.has_result()) {
         return state.leaf_client.query(tenant, request, options).await;
     }
-    let started = Instant::now();
+    let execution = Execution { state, tenant, options, started: Instant::now() };
+    execution.run(check(state, request).await?).await
+}
+
+/// Runs the subqueries of `request`, and returns it with their results.
+pub(super) async fn resolve(
+    state: &ReadState,
+    tenant: &TenantView,
+    request: LeafRequest,
+    options: LeafOptions,
+) -> Result<QueryOutcome<LeafRequest>, QueryError> {
+    let execution = Execution { state, tenant, options, started: Instant::now() };
+    execution.resolve(check(state, request).await?).await
+}
+
+async fn check(state: &ReadState, mut request: LeafRequest) -> Result<LeafRequest, QueryError> {
     let limits = state.limits.clone();
-    let check = move || request.check_subqueries(&limits).map(|()| request);
-    Execution { state, tenant, options, started }.run(state.env.tasks.blocking(check).await?).await
+    state.env.tasks.blocking(move || request.check_subqueries(&limits).map(|()| request)).await
 }
 
 struct Execution<'a> {
@@ -34,36 +51,37 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    fn run(&self, mut request: LeafRequest) -> BoxFuture<'_, Result<LeafResponses, QueryError>> {
+    fn run(&self, request: LeafRequest) -> BoxFuture<'_, Result<LeafResponses, QueryError>> {
         Box::pin(async move {
             let state = self.state;
-            let mut parts = Vec::new();
-            for (subquery, signal, time) in request.subqueries() {
-                let pending = subquery.clone();
-                let limits = state.limits.clone();
-                let parse = move || TraceIdsRequest::of_subquery(signal, &pending, time, &limits);
-                let inner = state.env.tasks.blocking(parse).await?;
-                let found = self.run(inner.into()).await?.try_map(TraceIdsRequest::replies)?;
-                let mut found = merge(state, move || found.map(semi_join::merge)).await;
-                let (ids, has_more) = std::mem::take(&mut found.value);
-                subquery.set_result(ids);
-                found.incomplete.extend(has_more.then(|| truncation_warning(signal, subquery)));
-                parts.push(found);
-            }
-
+            let resolved = self.resolve(request).await?;
             let timeout_ms = self.options.timeout_ms.unwrap_or(u64::MAX).min(state.limits.timeout_ms);
             let timeout_ms = Some(timeout_ms.saturating_sub(self.started.elapsed().as_millis() as u64));
             let options = LeafOptions { timeout_ms, ..self.options };
-            let mut outcome = state.leaf_client.query(self.tenant, request, options).await?;
-            for part in parts {
-                outcome.rows_scanned += part.rows_scanned;
-                outcome.bytes_scanned += part.bytes_scanned;
-                outcome.incomplete.extend(part.incomplete);
-            }
+            let mut outcome = state.leaf_client.query(self.tenant, resolved.value.clone(), options).await?;
+            outcome.absorb(resolved);
             outcome.incomplete.sort();
             outcome.incomplete.dedup();
             Ok(outcome)
         })
+    }
+
+    async fn resolve(&self, mut request: LeafRequest) -> Result<QueryOutcome<LeafRequest>, QueryError> {
+        let state = self.state;
+        let budget = state.leaf_client.budget(self.tenant);
+        let mut outcome = QueryOutcome::<()> { budget, ..QueryOutcome::default() };
+        for (subquery, signal, time) in request.subqueries() {
+            let pending = subquery.clone();
+            let limits = state.limits.clone();
+            let parse = move || TraceIdsRequest::of_subquery(signal, &pending, time, &limits);
+            let inner = state.env.tasks.blocking(parse).await?;
+            let found = self.run(inner.into()).await?.try_map(TraceIdsRequest::replies)?;
+            let (ids, has_more) = outcome.absorb(merge(state, move || found.map(semi_join::merge)).await);
+            outcome.budget.reserve(ids.len() * BYTES_PER_ID)?;
+            subquery.set_result(ids);
+            outcome.incomplete.extend(has_more.then(|| truncation_warning(signal, subquery)));
+        }
+        Ok(outcome.map(|()| request))
     }
 }
 

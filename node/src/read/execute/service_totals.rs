@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use oteld_columnar::model::{Resolution, Signal, Window};
+use oteld_columnar::model::{Resolution, Signal, Tenant, Window};
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
 use oteld_query::analysis::admission::AdmittedNames;
@@ -25,16 +25,18 @@ use super::{merge, run_merged};
 use crate::read::leaf_client::{QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
-/// A time range for which a tenant has statistics.
+const CALLS_BETWEEN_TENANTS: &str = "each tenant counts its own spans, so a call to a service of another tenant appears as a call to an external peer";
+
+/// A time range for which the tenants of a view have statistics.
 pub(crate) struct StatisticsRange<'a> {
     state: &'a ReadState,
     tenant: &'a TenantView,
     /// Whole minutes, or whole rollup buckets where the minutes have expired.
     pub time_unix_nano: Range<u64>,
-    expired: Option<Expired>,
 }
 
 /// The statistics of one signal, summed over a range.
+#[derive(Default)]
 pub(crate) struct Totals {
     pub aggregates: Aggregates,
     /// The minutes that were computed from their rows.
@@ -49,8 +51,10 @@ impl<'a> StatisticsRange<'a> {
     pub(crate) fn around(state: &'a ReadState, tenant: &'a TenantView, requested: &Range<u64>) -> Self {
         let mut time =
             Minute::of(requested.start).start_unix_nano()..Minute::of(requested.end - 1).end_unix_nano();
-        let expired = Expired::of(state.leaf_client.rollup_policy(tenant), &mut time);
-        StatisticsRange { state, tenant, time_unix_nano: time, expired }
+        for tenant in tenant.tenants() {
+            Expired::of(state.leaf_client.rollup_policy(tenant), &mut time);
+        }
+        StatisticsRange { state, tenant, time_unix_nano: time }
     }
 
     pub(crate) async fn totals(&self, signal: Signal) -> Result<Totals, QueryError> {
@@ -58,10 +62,19 @@ impl<'a> StatisticsRange<'a> {
     }
 
     async fn read(&self, signal: Signal, only_calls: bool) -> Result<Totals, QueryError> {
-        let mut reader =
-            Reader { range: self, signal, only_calls, warnings: Vec::new(), budgets: Vec::new() };
-        let (aggregates, scanned_minutes) = reader.totals(&self.time_unix_nano).await?;
-        Ok(Totals { aggregates, scanned_minutes, warnings: reader.warnings, budgets: reader.budgets })
+        let state = self.state;
+        let mut totals = Totals::default();
+        for (tenant, view) in self.tenant.each() {
+            let expired =
+                Expired::of(state.leaf_client.rollup_policy(tenant), &mut self.time_unix_nano.clone());
+            let mut reader = Reader { state, tenant, view, expired, signal, only_calls, totals: &mut totals };
+            let (aggregates, scanned_minutes) = reader.totals(&self.time_unix_nano).await?;
+            totals.aggregates.merge(aggregates);
+            totals.scanned_minutes = totals.scanned_minutes.max(scanned_minutes);
+        }
+        let lacks_calls = signal == Signal::Traces && self.tenant.has_several();
+        totals.warnings.extend(lacks_calls.then(|| CALLS_BETWEEN_TENANTS.to_owned()));
+        Ok(totals)
     }
 }
 
@@ -121,26 +134,28 @@ fn align(time_unix_nano: u64, resolution: Resolution) -> u64 {
     time_unix_nano - time_unix_nano % resolution.nanos()
 }
 
-/// Runs the requests for one signal, and collects their warnings and memory reservations.
+/// Runs the requests for one tenant and signal, and collects their warnings and memory reservations.
 struct Reader<'a> {
-    range: &'a StatisticsRange<'a>,
+    state: &'a ReadState,
+    tenant: &'a Tenant,
+    view: TenantView,
+    expired: Option<Expired>,
     signal: Signal,
     /// If set, only the calls between services are read. As in PromQL, lost points then remain unnoticed until the background
     /// job restores them, because verifying a minute reads all of its series.
     only_calls: bool,
-    warnings: Vec<String>,
-    budgets: Vec<Arc<ScanBudget>>,
+    totals: &'a mut Totals,
 }
 
 impl Reader<'_> {
     async fn query<R: Request<Reply: Merge>>(&mut self, request: R) -> Result<R::Reply, QueryError> {
-        let found = run_merged(self.range.state, self.range.tenant, request).await?;
+        let found = run_merged(self.state, &self.view, request).await?;
         Ok(self.keep(found))
     }
 
     fn keep<T>(&mut self, found: QueryOutcome<T>) -> T {
-        self.warnings.extend(found.incomplete);
-        self.budgets.push(found.budget);
+        self.totals.warnings.extend(found.incomplete);
+        self.totals.budgets.push(found.budget);
         found.value
     }
 
@@ -176,7 +191,7 @@ impl Reader<'_> {
         outdated.retain(|minute| !checkpoints.before_deletion.contains(minute));
         let mut without_rows = lost.difference(&outdated);
         if let Some(first) = without_rows.next() {
-            self.warnings.push(format!(
+            self.totals.warnings.push(format!(
                 "counts may be too low: the stored statistics of {} minutes from {} on are incomplete, and no {} remain to \
                  compute them again",
                 1 + without_rows.count(),
@@ -190,9 +205,10 @@ impl Reader<'_> {
     /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
     async fn totals(&mut self, time: &Range<u64>) -> Result<(Aggregates, usize), QueryError> {
         let signal = self.signal;
-        let StatisticsRange { state, tenant, .. } = self.range;
-        if tenant.unrestricted().is_err() && time.start < state.leaf_client.floor_unix_nano(tenant, signal) {
-            self.warnings.push(format!(
+        if self.view.is_restricted()
+            && time.start < self.state.leaf_client.floor_unix_nano(self.tenant, signal)
+        {
+            self.totals.warnings.push(format!(
                 "counts may be too low: with a selector, they lack the {} that have expired or were tail sampled",
                 signal.name()
             ));
@@ -200,7 +216,7 @@ impl Reader<'_> {
         let outdated = self.outdated(time).await?;
         let mut minutes = Minute::of(time.start)..Minute::of(time.end);
         let scanned = outdated.len();
-        let rolled_up = self.range.expired.map(|Expired { resolution, end }| {
+        let rolled_up = self.expired.map(|Expired { resolution, end }| {
             // Minutes whose aggregates have expired before their rows are scanned instead.
             let first_scanned =
                 outdated.first().map(|first| Minute::of(align(first.start_unix_nano(), resolution)));
@@ -210,7 +226,7 @@ impl Reader<'_> {
         if let Some((resolution, minutes)) = rolled_up.as_ref().filter(|(_, minutes)| !minutes.is_empty()) {
             let days = Day::of(minutes.start.window())..Day(Day::of(minutes.end.window()).0 + 1);
             let coverage = self.query(CoverageRequest { days, resolutions: vec![*resolution] }).await?;
-            self.warnings.extend(coverage.loss_warning(*resolution, minutes.end.start_unix_nano()));
+            self.totals.warnings.extend(coverage.loss_warning(*resolution, minutes.end.start_unix_nano()));
         }
         let mut totals = self
             .query(StoredRequest {
@@ -231,7 +247,7 @@ impl Reader<'_> {
                 names,
                 with_internal_roots: true,
             };
-            let computed = compute(self.range.state, self.range.tenant, request).await?;
+            let computed = compute(self.state, &self.view, request).await?;
             totals.merge(self.keep(computed));
         }
         Ok((totals, scanned))

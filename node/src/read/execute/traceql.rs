@@ -18,7 +18,7 @@ use oteld_query::traceql::{
 use tokio::time::Instant;
 
 use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
-use super::{merge, run};
+use super::{merge, run, scattered};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::without_warnings;
 use crate::tenancy::TenantView;
@@ -32,6 +32,9 @@ pub(crate) async fn search(
     tenant: &TenantView,
     request: SearchRequest,
 ) -> Result<QueryOutcome<SearchReply>, QueryError> {
+    if tenant.has_several() {
+        return Box::pin(scattered::search(state, tenant, request)).await;
+    }
     let limit = request.limit;
     let found = run(state, tenant, request, LeafOptions::default()).await?;
     Ok(merge(state, move || found.map(|replies| search::merge(replies, limit))).await)
@@ -78,7 +81,7 @@ pub(crate) async fn metrics_or_estimate(
         && !options.bypasses_cache
         && (tenant.unrestricted().ok().zip(cacheable.as_ref()))
             .is_some_and(|(tenant, query)| state.results.has_most_steps(tenant, query));
-    let divisor = state.leaf_client.shard_count_divisor(&execution.time_unix_nano());
+    let divisor = state.leaf_client.width_divisor(tenant, &execution.time_unix_nano());
     let may_sample = !is_cached && state.leaf_client.supports(Feature::Estimates);
     let mut next = execution.first_sample(divisor).filter(|_| may_sample);
     let started = Instant::now();
@@ -222,9 +225,7 @@ async fn receive<R: Send + 'static>(
 ) -> Result<QueryOutcome<MetricsExecution>, QueryError> {
     let work = move || {
         let found = found.try_map(|replies| add(&mut running.value, replies, &running.budget))?;
-        running.incomplete.extend(found.incomplete);
-        running.rows_scanned += found.rows_scanned;
-        running.bytes_scanned += found.bytes_scanned;
+        running.absorb(found);
         Ok(running)
     };
     merge(state, work).await

@@ -1,4 +1,4 @@
-//! Query fan-out: sends one subquery (leaf request) to each of some storage nodes that together hold all shards
+//! Query fan-out: sends one subquery (leaf request) to each of some storage nodes that together hold a tenant's shards
 //! (ADR 42).
 
 mod small_queries;
@@ -16,14 +16,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::{Resolution, Shard, Signal, Split, Tenant};
+use oteld_columnar::model::split::common_divisor;
+use oteld_columnar::model::{Resolution, Shard, Signal, Tenant};
 use oteld_columnar::scan::{QueryMemory, ScanBudget};
 use oteld_env::{Env, Priority, Stage, Stages, Tasks};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::traceql::ShardSample;
-use oteld_query::{LeafRequest, Limits, QueryError, QueryErrorKind};
+use oteld_query::{Extent, LeafRequest, Limits, QueryError, QueryErrorKind};
 use oteld_rpc::node::LeafRequest as WireRequest;
 
 use self::execution::Execution;
@@ -37,7 +39,7 @@ use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, QueryDead
 use crate::read::metric_reads::MetricReads;
 use crate::read::profile::{record_warnings, time_stage};
 use crate::storage::service::StorageParts;
-use crate::tenancy::TenantView;
+use crate::tenancy::{TenantError, TenantView, ViewMember};
 
 /// Minimum wait for a leaf's progress before hedging. It leaves time for the leaf's first report, and for its read
 /// barrier to replace a slow peer.
@@ -56,6 +58,14 @@ pub struct FanOut {
     memory: Arc<QueryMemory>,
     metric_reads: Arc<MetricReads>,
     is_internal: bool,
+}
+
+/// What the leaf requests for all tenants of a view share.
+struct ViewQuery {
+    options: LeafOptions,
+    labels_tenant: bool,
+    time: QueryDeadline,
+    budget: Arc<ScanBudget>,
 }
 
 impl FanOut {
@@ -101,8 +111,8 @@ impl FanOut {
         FanOut { is_internal: true, ..self.clone() }
     }
 
-    fn memory_limit(&self, tenant: &TenantView) -> Option<u64> {
-        self.view.state().policies.quota(tenant.name()).query_memory_bytes.filter(|_| !self.is_internal)
+    fn memory_limit(&self, tenant: &Tenant) -> Option<u64> {
+        self.view.state().policies.quota(&tenant.0).query_memory_bytes.filter(|_| !self.is_internal)
     }
 
     /// Returns the memory pool for query results on this front node.
@@ -114,36 +124,67 @@ impl FanOut {
         &self.selector
     }
 
-    /// Returns the sorted shards that a request must read. A lookup by trace id needs only those that may hold the
-    /// traces.
-    fn shards_of(
+    /// Returns the sorted shards that a request must read: those of the tenant, in the layouts that the request reaches.
+    fn shards_of(&self, tenant: &Tenant, request: &LeafRequest, sample: Option<ShardSample>) -> Vec<Shard> {
+        let start_unix_nano = match request.extent() {
+            Extent::AllTenants => {
+                return self.view.with_shard_map(|map| map.iter().map(|(shard, _)| shard).collect());
+            }
+            Extent::From(time_unix_nano) => time_unix_nano,
+            Extent::Spans => self.view.state().floor(&tenant.0, Signal::Traces),
+        };
+        let Some(splits) = self.view.splits(tenant) else { return Vec::new() };
+        let mut shards = BTreeSet::new();
+        // The last layout is always included, because its replicas reveal a newer one (PROTOCOL, LAYOUTS).
+        for split in splits.during(start_unix_nano..u64::MAX) {
+            match (request, sample) {
+                (_, Some(sample)) => {
+                    shards.extend(split.shards().take(sample.shards_among(split.width()) as usize))
+                }
+                (LeafRequest::Traces(lookup), _) => {
+                    shards.extend(lookup.trace_ids.iter().map(|id| split.shard_of_trace(tenant, id)));
+                }
+                _ => shards.extend(split.shards()),
+            }
+        }
+        shards.into_iter().collect()
+    }
+
+    /// Runs a request for one tenant of a view.
+    async fn query_member(
         &self,
-        tenant: &TenantView,
+        member: &ViewMember,
         request: &LeafRequest,
-        sample: Option<ShardSample>,
-    ) -> Vec<Shard> {
-        if let Some((sample, splits)) = sample.zip(self.view.splits()) {
-            // Consecutive shards share the requests for a tiered segment.
-            let shards = |split: Split| split.first.0..split.first.0 + sample.shards_among(split.shards);
-            return BTreeSet::from_iter(splits.all().flat_map(shards).map(Shard)).into_iter().collect();
-        }
-        if let LeafRequest::Traces(request) = request
-            && let Some(splits) = self.view.splits()
-        {
-            // The traces' timestamps are unknown, so check every layout.
-            let tenant = &Tenant::new(tenant.name());
-            let shards = |id| splits.all().map(move |split| split.shard_of_trace(tenant, id));
-            return BTreeSet::from_iter(request.trace_ids.iter().flat_map(shards)).into_iter().collect();
-        }
-        self.view.with_shard_map(|map| map.iter().map(|(shard, _)| shard).collect())
+        query: &ViewQuery,
+    ) -> Result<LeafResponses, QueryError> {
+        let own;
+        let request = match request {
+            LeafRequest::Samples(samples) if query.labels_tenant => {
+                own = LeafRequest::Samples(samples.of_tenant(&member.tenant.0));
+                &own
+            }
+            shared => shared,
+        };
+        let wire = self.encode(member, request, query)?;
+        let shape = Shape::of(&wire);
+        let Parallelism { spread, partitions_max } = self.small_queries.parallelism(request, shape);
+        let wire = WireRequest { partitions_max, ..wire };
+        // A query of lower priority is meant to wait on the storage nodes.
+        let may_hedge = matches!(Priority::current(), Priority::Normal | Priority::Query);
+        let answer = LeafResponses { budget: query.budget.clone(), ..LeafResponses::default() };
+        let mut execution = Execution::new(self, wire, spread, query.time, answer);
+        let outcome =
+            execution.run(|| self.shards_of(&member.tenant, request, query.options.sample), may_hedge).await;
+        self.small_queries.record(shape, spread, outcome.is_ok().then_some(execution.cost));
+        outcome.map(|()| execution.answer)
     }
 
     /// Builds the fields of the RPC request that are the same for all storage nodes.
     fn encode(
         &self,
-        tenant: &TenantView,
+        member: &ViewMember,
         request: &LeafRequest,
-        options: LeafOptions,
+        ViewQuery { options, labels_tenant, .. }: &ViewQuery,
     ) -> Result<WireRequest, QueryError> {
         let internal = |error| {
             QueryError::new(
@@ -151,21 +192,21 @@ impl FanOut {
                 format!("cannot serialize the storage node query: {error}"),
             )
         };
-        let tenant_memory_bytes_max = self.memory_limit(tenant);
+        let tenant_memory_bytes_max = self.memory_limit(&member.tenant);
         let priority = Priority::current();
         let is_internal = self.is_internal;
         let limits = Limits { tenant_memory_bytes_max, is_internal, priority, ..self.limits.clone() };
         let mut restriction = Bytes::new();
-        if !tenant.restriction().permits_all() {
+        if !member.restriction.permits_all() {
             if !self.supports(Feature::Restrictions) {
                 let message = "a selector can restrict a query only after all nodes were upgraded";
                 return Err(QueryError::new(QueryErrorKind::NotSupported, message));
             }
-            restriction = rmp_serde::to_vec_named(tenant.restriction()).map_err(internal)?.into();
+            restriction = rmp_serde::to_vec_named(&member.restriction).map_err(internal)?.into();
         }
         Ok(WireRequest {
             envelope: None,
-            tenant: tenant.name().to_owned(),
+            tenant: member.tenant.0.to_string(),
             eventual: options.eventual,
             timeout_ms: 0,
             request: Bytes::from(request.encode().map_err(internal)?),
@@ -175,6 +216,7 @@ impl FanOut {
             partitions_max: 0,
             tombstone_revision_min: options.tombstone_revision_min,
             restriction,
+            labels_tenant: *labels_tenant,
         })
     }
 }
@@ -185,37 +227,36 @@ impl LeafClient for FanOut {
         let memory = if self.is_internal {
             self.memory.internal_share()
         } else {
-            self.memory.share(&Tenant::new(tenant.name()), self.memory_limit(tenant))
+            let tenant = tenant.strictest(|tenant| self.memory_limit(tenant));
+            self.memory.share(tenant, self.memory_limit(tenant))
         };
         Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, memory))
     }
 
     fn layout_start_unix_nano(&self, time_unix_nano: u64) -> u64 {
-        let later = self.view.splits().into_iter().flat_map(|splits| splits.later);
-        later
-            .map(|(from, _)| from.start_unix_nano())
-            .filter(|from| *from <= time_unix_nano)
-            .max()
-            .unwrap_or(0)
+        let state = self.view.state();
+        let starts = state.later_layouts.iter().map(|layout| layout.from.start_unix_nano());
+        starts.filter(|from| *from <= time_unix_nano).max().unwrap_or(0)
     }
 
-    fn shard_count_divisor(&self, time_unix_nano: &Range<u64>) -> u32 {
-        self.view.splits().map_or(1, |splits| splits.common_divisor(time_unix_nano))
+    fn width_divisor(&self, tenant: &TenantView, time_unix_nano: &Range<u64>) -> u32 {
+        let splits = Vec::from_iter(tenant.tenants().filter_map(|tenant| self.view.splits(tenant)));
+        common_divisor(splits.iter().flat_map(|splits| splits.during(time_unix_nano.clone())))
     }
 
-    fn metrics_retention_seconds(&self, tenant: &TenantView) -> u64 {
+    fn metrics_retention_seconds(&self, tenant: &Tenant) -> u64 {
         let state = self.view.state();
         let own =
-            state.tenants.get(tenant.name()).and_then(|of| of.limits.retention_seconds.get(&Signal::Metrics));
+            state.tenants.get(&*tenant.0).and_then(|of| of.limits.retention_seconds.get(&Signal::Metrics));
         own.copied().unwrap_or_else(|| state.retention_seconds(Signal::Metrics))
     }
 
-    fn floor_unix_nano(&self, tenant: &TenantView, signal: Signal) -> u64 {
-        self.view.state().storage_floor(tenant.name(), signal)
+    fn floor_unix_nano(&self, tenant: &Tenant, signal: Signal) -> u64 {
+        self.view.state().storage_floor(&tenant.0, signal)
     }
 
-    fn rollup_policy(&self, tenant: &TenantView) -> RollupPolicy {
-        let tenant = tenant.name();
+    fn rollup_policy(&self, tenant: &Tenant) -> RollupPolicy {
+        let tenant = &*tenant.0;
         let state = self.view.state();
         let tier = |resolution: Resolution| {
             let retention_seconds = state.rollup_retention_seconds(tenant, resolution)?;
@@ -245,23 +286,25 @@ impl LeafClient for FanOut {
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
         let _timer = time_stage(&self.stages, Stage::FanOut);
-        let wire = self.encode(tenant, &request, options)?;
+        let labels_tenant = tenant.has_several();
+        if labels_tenant && !self.supports(Feature::MultiTenantQueries) {
+            let message = "a query can have several tenants only after all nodes were upgraded";
+            return Err(QueryError::new(QueryErrorKind::NotSupported, message));
+        }
+        if labels_tenant && !request.merges_across_tenants() {
+            return Err(QueryError::bad(TenantError::Several.to_string()));
+        }
         let timeout_ms = options.timeout_ms.unwrap_or(self.limits.timeout_ms).min(self.limits.timeout_ms);
         let time = QueryDeadline::after(timeout_ms);
+        let query = ViewQuery { options, labels_tenant, time, budget: self.budget(tenant) };
+        let parts = tenant.members().iter().map(|member| self.query_member(member, &request, &query));
+        let mut answer = LeafResponses { budget: query.budget.clone(), ..LeafResponses::default() };
+        for part in try_join_all(parts).await? {
+            let replies = answer.absorb(part);
+            answer.value.extend(replies);
+        }
 
-        let shape = Shape::of(&wire);
-        let Parallelism { spread, partitions_max } = self.small_queries.parallelism(&request, shape);
-        let wire = WireRequest { partitions_max, ..wire };
-        // A query of lower priority is meant to wait on the storage nodes.
-        let may_hedge = matches!(Priority::current(), Priority::Normal | Priority::Query);
-        let answer = LeafResponses { budget: self.budget(tenant), ..LeafResponses::default() };
-        let mut execution = Execution::new(self, wire, spread, time, answer);
-        let outcome = execution.run(|| self.shards_of(tenant, &request, options.sample), may_hedge).await;
-        self.small_queries.record(shape, spread, outcome.is_ok().then_some(execution.cost));
-        outcome?;
-
-        let mut answer = execution.answer;
-        if !tenant.restriction().permits_all() {
+        if tenant.is_restricted() {
             // They depend on which hidden rows match the query.
             (answer.rows_scanned, answer.bytes_scanned) = (0, 0);
         }

@@ -191,7 +191,9 @@ async fn internal_queries_leave_half_of_the_memory_to_clients() {
 
     let request = TenantsRequest { signal: Signal::Logs }.into();
     let sent = [&clients, &internal].map(|fan_out| {
-        let wire = fan_out.encode(&first, &request, LeafOptions::default()).unwrap();
+        let (options, budget) = Default::default();
+        let query = ViewQuery { options, labels_tenant: false, time: QueryDeadline::after(1), budget };
+        let wire = fan_out.encode(&first.members()[0], &request, &query).unwrap();
         rmp_serde::from_slice::<Limits>(&wire.limits).unwrap().is_internal
     });
     assert_eq!(sent, [false, true]);

@@ -22,7 +22,7 @@ use crate::read::execute::promql::execute;
 use crate::read::json_body::{json_response, lazy_list};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::traces::{Failure, Params, mark_partial};
-use crate::tenancy::{RequestContext, TenantView};
+use crate::tenancy::{RequestContext, TenantError};
 
 /// The resolution of the statistics. A shorter range would often have no sample.
 const STEP_MS_MIN: i64 = (Minute::NANOS / 1_000_000) as i64;
@@ -57,7 +57,12 @@ pub(super) async fn metrics(
     let plan = state.env.tasks.blocking(move || Plan::range(&text, steps, LOOKBACK_MS, &limits)).await?;
     let name = format!("service_{}{subject}", if by_operation { "operation_" } else { "" });
     let respond = move |output: QueryOutput, budget: Arc<ScanBudget>| Ok(family(&name, output, budget));
-    execute(&state, &TenantView::whole(context.tenant()?), LeafOptions::default(), plan, respond).await?
+    // A selector hides the service statistics.
+    let view = context.view()?;
+    if view.is_restricted() {
+        return Err(TenantError::Restricted.into());
+    }
+    execute(&state, &view, LeafOptions::default(), plan, respond).await?
 }
 
 fn milliseconds(params: &Params, name: &str, default: i64) -> Result<i64, QueryError> {

@@ -54,7 +54,7 @@ impl LeafClient for Leaves {
             let budget = ScanBudget::unlimited();
             let context = LeafContext {
                 scan: &self.rows,
-                tenant: Tenant::new(tenant.name()),
+                tenant: Tenant::new(&tenant.to_string()),
                 shards: Arc::new(BTreeSet::from([shard])),
                 budget: &budget,
                 limits: &limits,

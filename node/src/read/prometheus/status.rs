@@ -56,7 +56,8 @@ pub(super) async fn runtimeinfo(State(state): State<ReadState>, params: Params) 
 
 /// Formats the retention period of the tenant's raw metrics. Prometheus has no word for an unlimited one.
 fn retention(state: &ReadState, params: &Params) -> String {
-    match state.leaf_client.metrics_retention_seconds(&params.tenant) {
+    let periods = params.tenant.tenants().map(|tenant| state.leaf_client.metrics_retention_seconds(tenant));
+    match periods.filter(|seconds| *seconds > 0).min().unwrap_or(0) {
         0 => "100y".to_owned(),
         seconds => retention_text(seconds),
     }

@@ -272,7 +272,7 @@ async fn metrics(
 
 /// The number of traces that a scan inspects depends on which hidden spans match the query.
 fn hide_if_restricted(context: &RequestContext, inspected_traces: &mut u64) {
-    if context.tenant().is_err() {
+    if context.view().is_ok_and(|view| view.is_restricted()) {
         *inspected_traces = 0;
     }
 }

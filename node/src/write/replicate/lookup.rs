@@ -26,7 +26,8 @@ pub(super) async fn stored_digests(
 ) -> Result<BTreeSet<u64>, WriteError> {
     let mut digests = BTreeSet::new();
     // Without a shard map, the write that follows reports the error.
-    let (Some(records), Some(splits)) = (request.rows.records(Signal::Logs), view.splits()) else {
+    let (Some(records), Some(splits)) = (request.rows.records(Signal::Logs), view.splits(&request.tenant))
+    else {
         return Ok(digests);
     };
     let shard_of = |(index, time)| splits.at(time).shard_of_log(records.stream(index).id, request.id);

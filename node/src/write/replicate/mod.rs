@@ -143,7 +143,7 @@ impl Replicator {
         let unplaced = || WriteError::Unavailable {
             reason: "the cluster has not placed its shards yet: not enough storage nodes have joined".into(),
         };
-        let splits = self.view.splits().ok_or_else(unplaced)?;
+        let splits = self.view.splits(&request.tenant).ok_or_else(unplaced)?;
         let WriteRequest { tenant, id, digest, bytes, rows, restored, .. } = request;
         let mut sets: BTreeMap<Vec<ReplicaId>, ReplicaSetWrite> = BTreeMap::new();
         let by_shard = match restored {

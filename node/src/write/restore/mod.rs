@@ -156,15 +156,16 @@ impl Restore {
     fn plan(&self, segment: &Segment, selection: &Selection) -> RestorePlan {
         let mut pages = selection.pages(segment);
         // Only decoding salvages the intact pages of a corrupt file.
-        let Some(splits) = self.view.splits().filter(|_| segment.verify().is_ok()) else {
+        if segment.verify().is_err() {
             return RestorePlan { groups: Vec::new(), pages };
-        };
+        }
         let mut groups = BTreeMap::new();
         for index in BTreeSet::from_iter(pages.iter().map(|page| segment.pages()[*page].group)) {
             let group = &segment.groups()[index];
             if self.is_restored_whole(segment, group, selection)
                 && self.is_readable_by_all_nodes(segment, group)
                 && !self.may_have_deleted_rows(segment, group, selection)
+                && let Some(splits) = self.view.splits(&group.tenant)
                 && let Some(shard) = shard_of_group(segment, group, selection, &splits)
             {
                 // With fewer shards than in the source, several groups can have the same destination.
@@ -243,7 +244,7 @@ impl Restore {
         let floor = self.ingest.floor(&tenant, rows.signal());
         retain_times(&mut rows, &(floor..u64::MAX));
         let expired = selected - rows.len() as u64;
-        let restored = Some(Restored { split: selection.split(), shard });
+        let restored = Some(Restored { split: selection.split(&tenant), shard });
         let request = WriteRequest {
             tenant,
             id,
@@ -277,7 +278,7 @@ impl Restore {
 /// Returns the shard of this cluster to which all rows of a group belong; `None` if they belong to several. Unless the
 /// source is known to have the same layout, this routes every row. Blocking.
 fn shard_of_group(segment: &Segment, group: &Group, selection: &Selection, splits: &Splits) -> Option<Shard> {
-    let source = selection.split();
+    let source = selection.split(&group.tenant);
     equivalent_shard(source, group.shard, splits.at(segment.info().min_time_unix_nano)).or_else(|| {
         let mut shards = BTreeSet::new();
         for page in group.pages.clone() {

@@ -5,9 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_api::admin::backup::RestoreParameters;
+use oteld_cluster::state::SHARDS_MAX;
+use oteld_columnar::model::split::{SPLIT_VERSION, SPLIT_VERSION_WITH_WIDTHS};
 use oteld_columnar::model::{RequestId, Shard, Split, Tenant};
 use oteld_store::segment::{PageInfo, Segment};
 use oteld_types::internal_tenant::{find_floor, owner_of};
+use oteld_types::widths::TenantWidths;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::error::Refusal;
@@ -19,6 +22,7 @@ pub(super) struct Selection {
     pub written: Written,
     shards: Option<BTreeSet<Shard>>,
     tenant_floors: BTreeMap<Tenant, u64>,
+    widths: Option<TenantWidths>,
 }
 
 impl Selection {
@@ -39,10 +43,11 @@ impl Selection {
             .ok_or(Refusal::InvalidParameter("`tenant_floors` must be a list of TENANT:TIME"))?;
         // Routing divides by the count, and adds the first shard.
         let first_shard = parameters.first_shard.unwrap_or(0);
-        if parameters.shard_count.is_some_and(|count| count == 0 || first_shard.checked_add(count).is_none())
-        {
+        if parameters.shard_count.is_some_and(|count| {
+            count == 0 || count as usize > SHARDS_MAX || first_shard.checked_add(count).is_none()
+        }) {
             return Err(Refusal::InvalidParameter(
-                "`first_shard` and `shard_count` must describe at least one shard below 2^32",
+                "`first_shard` and `shard_count` must describe 1 to 65,536 shards below 2^32",
             ));
         }
         let written = match parameters.known_lifts.as_deref().map(str::parse) {
@@ -52,7 +57,9 @@ impl Selection {
                 return Err(Refusal::InvalidParameter("`known_lifts` must be that of the backup"));
             }
         };
-        Ok(Selection { parameters, written, shards, tenant_floors })
+        let widths = parameters.widths.as_deref().map(str::parse).transpose();
+        let widths = widths.map_err(|_| Refusal::InvalidParameter("`widths` must be those of the backup"))?;
+        Ok(Selection { parameters, written, shards, tenant_floors, widths })
     }
 
     /// Returns the selected event times of a tenant, without those that had expired in the source cluster.
@@ -89,9 +96,16 @@ impl Selection {
         (RequestId(xxh3_128(content.as_bytes())), xxh3_64(run.as_bytes()))
     }
 
-    pub(super) fn split(&self) -> Option<Split> {
+    /// Returns the sharding rule of a tenant in the source cluster; `None` if it is unknown.
+    pub(super) fn split(&self, tenant: &Tenant) -> Option<Split> {
         let RestoreParameters { split_version, first_shard, shard_count, .. } = self.parameters;
-        Some(Split { version: split_version?, first: Shard(first_shard?), shards: shard_count? })
+        let first = Shard(first_shard?);
+        match split_version? {
+            SPLIT_VERSION_WITH_WIDTHS => Some(
+                Split::whole(SPLIT_VERSION, first, shard_count?).of_tenant(tenant, self.widths.as_ref()?),
+            ),
+            version => Some(Split::whole(version, first, shard_count?)),
+        }
     }
 }
 

@@ -135,8 +135,8 @@ impl BackupSources {
     }
 
     /// Returns the shard layout that covers the given event time, if any.
-    pub fn layout_at(&self, time_unix_nano: u64) -> Option<ShardLayout> {
-        self.layouts.iter().rfind(|layout| layout.from_unix_nano <= time_unix_nano).copied()
+    pub fn layout_at(&self, time_unix_nano: u64) -> Option<&ShardLayout> {
+        self.layouts.iter().rfind(|layout| layout.from_unix_nano <= time_unix_nano)
     }
 }
 
@@ -236,6 +236,8 @@ pub struct RestoreParameters {
     pub split_version: Option<u32>,
     pub first_shard: Option<u32>,
     pub shard_count: Option<u32>,
+    /// The default width of that layout, and those of single tenants, such as `4,shop:16`.
+    pub widths: Option<String>,
     pub tenant: Option<String>,
     pub signal: Option<String>,
     /// The event times to restore; the end is exclusive.
@@ -281,6 +283,7 @@ impl RestoreParameters {
             split_version: Some(source.split_version),
             first_shard: layout.map(|layout| layout.first_shard),
             shard_count: layout.map(|layout| layout.shards),
+            widths: layout.map(|layout| layout.widths.to_string()),
             ..self
         }
     }

@@ -11,7 +11,8 @@ pub use redaction::{HashKey, KeyAction, MASK, RedactionError, RedactionRules, Re
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use token::{
-    Grant, GrantError, Scope, Secret, Token, TokenError, TokenHash, TokenId, TokenOrigin, Tokens,
+    Grant, GrantError, Scope, Secret, TENANT_SEPARATOR, Token, TokenError, TokenHash, TokenId, TokenOrigin,
+    Tokens,
 };
 
 /// The start of the names of the rule files that users create in the console.

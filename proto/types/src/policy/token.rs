@@ -124,12 +124,15 @@ pub struct TokenOrigin {
     pub id: TokenId,
 }
 
+/// Separates the names in a list of tenants, as in Mimir, Loki and Tempo. No name contains it.
+pub const TENANT_SEPARATOR: &str = "|";
+
 /// What a token permits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Grant {
     /// A description for listings and the audit log.
     pub name: String,
-    /// If absent, the token is valid for every tenant.
+    /// One tenant, or several as in `shop|bank`. If absent, the token is valid for every tenant.
     pub tenant: Option<String>,
     pub scopes: BTreeSet<Scope>,
     /// If there are any, the token reads only the rows that one of them selects, such as `{k8s_namespace_name="shop"}`.
@@ -156,6 +159,11 @@ pub enum GrantError {
 }
 
 impl Grant {
+    /// Yields the tenants of the token; `None` if it is valid for every tenant.
+    pub fn tenants(&self) -> Option<impl Iterator<Item = &str>> {
+        Some(self.tenant.as_ref()?.split(TENANT_SEPARATOR))
+    }
+
     /// Fails with the first invalid field.
     pub fn validate(&self) -> Result<(), GrantError> {
         if self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {

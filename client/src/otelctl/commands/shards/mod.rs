@@ -1,6 +1,7 @@
 //! `otelctl shards`: lists, moves, rebalances, compares and recovers shards.
 
 mod table;
+mod widths;
 
 use std::process::ExitCode;
 
@@ -57,6 +58,15 @@ Example:
         /// New shard count; about ten per storage node is enough. Omit to show the current count.
         shards: Option<u32>,
     },
+    /// Show or change how many shards each tenant uses. Small tenants cost less on few shards.
+    #[command(after_help = "\
+A change takes effect like one of the shard count, about a day from now, and adds as many new shards. Make
+several changes in one command. `otelctl cluster status` advises when to change a width.
+
+Examples:
+  otelctl shards width --default 4 shop=32 bank=all
+  otelctl shards width shop=default")]
+    Width(widths::WidthArguments),
     /// Move one replica of a shard to another node. A later rebalance may move it back.
     #[command(after_help = "Example:\n  otelctl shards move 17 --from storage-1 --to storage-4")]
     Move {
@@ -143,6 +153,7 @@ pub(crate) async fn run(
             print(output, &layouts, || table::layouts(&layouts));
             Ok(ExitCode::SUCCESS)
         }
+        ShardsCommand::Width(arguments) => widths::run(client, arguments, output).await,
         ShardsCommand::Move { shard, from, to, no_wait } => {
             move_shard(client, *shard, (from, to), *no_wait).await
         }

@@ -35,13 +35,16 @@ pub(super) fn shards(shards: &[ShardStatus]) -> String {
 }
 
 pub(super) fn layouts(layouts: &[ShardLayout]) -> String {
-    let mut rows = table(&["DATA FROM", "SHARDS", "NUMBERS"], &[1]);
-    for ShardLayout { from_unix_nano, first_shard, shards } in layouts {
+    let mut rows = table(&["DATA FROM", "SHARDS", "NUMBERS", "WIDTHS"], &[1]);
+    for ShardLayout { from_unix_nano, first_shard, shards, widths } in layouts {
+        let show = |width: u32| if width == 0 { "all".to_owned() } else { width.to_string() };
+        let own = widths.by_tenant.iter().map(|(tenant, width)| format!(", {tenant}={}", show(*width)));
         let from = Some(*from_unix_nano).filter(|from| *from > 0);
         rows.add_row([
             from.map_or_else(|| "the beginning".to_owned(), time::format),
             shards.to_string(),
             format!("{first_shard} to {}", first_shard + shards - 1),
+            show(widths.default) + &String::from_iter(own),
         ]);
     }
     rows.to_string()

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 use itertools::Itertools;
+use oteld_columnar::model::TENANT_LABEL;
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
@@ -11,11 +12,11 @@ use super::super::ast::{InfoLabels, Node, Shift};
 use super::super::labels::{Labels, METRIC_NAME, Matchers};
 use super::super::merge::Series;
 use super::super::model::stream_label::STREAM_LABEL;
-use super::super::translate::{INSTANCE, JOB};
+use super::super::translate::{INSTANCE, JOB, TARGET_LABELS};
 use super::{Column, Evaluator, Timeline, merge_duplicates};
 
 /// The labels that identify the resource of a series whose other labels an operator has changed.
-const PROCESS_LABELS: [&str; 3] = [JOB, INSTANCE, STREAM_LABEL];
+const PROCESS_LABELS: [&str; 4] = [JOB, INSTANCE, STREAM_LABEL, TENANT_LABEL];
 
 /// An info series, with the time of its latest sample as the value of each step.
 struct Info {
@@ -39,10 +40,10 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Vec<Column>, QueryError> {
         let base = self.vector(expr, when)?;
         let infos = self.infos(selector, shift, wanted, when)?;
-        let identity = |labels: &Labels| labels.only(&[JOB, INSTANCE]);
+        let identity = |labels: &Labels| labels.only(&TARGET_LABELS);
         let mut by_target = infos.iter().into_group_map_by(|info| identity(&info.times.labels));
         // A series with neither `job` nor `instance` identifies no target.
-        by_target.remove(&Labels::default());
+        by_target.retain(|target, _| [JOB, INSTANCE].iter().any(|name| !target.get(name).is_empty()));
         let has_choice = by_target.values().any(|infos| infos.len() > 1);
         let sources = if has_choice { self.sources_by_labels()? } else { HashMap::new() };
         let info_metrics = Matchers::new(&wanted.metrics)?;

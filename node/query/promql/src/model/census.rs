@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use oteld_columnar::model::TENANT_LABEL;
 use oteld_columnar::scan::{ScanBudget, SeriesSamples};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
@@ -34,7 +35,7 @@ const SIGHTING_BYTES: usize = size_of::<Sighting>() + 3 * size_of::<(u64, u64, B
 /// Hashes of the labels that name a sender. They are equal on all nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
-    /// Of `job`.
+    /// Of `job`, and of the tenant in a query over several.
     service: u64,
     /// Of the [`SITE_LABELS`] too.
     site: u64,
@@ -44,8 +45,8 @@ pub(crate) struct Sender {
 
 impl Sender {
     /// `extend` must return [`Self::hash`] of the value of the named label, with the given seed.
-    pub(crate) fn new(extend: impl Fn(u64, &str) -> u64) -> Self {
-        let service = extend(0, JOB);
+    pub(crate) fn new(tenant: &str, extend: impl Fn(u64, &str) -> u64) -> Self {
+        let service = extend(if tenant.is_empty() { 0 } else { Sender::hash(0, tenant) }, JOB);
         let site = SITE_LABELS.into_iter().fold(service, &extend);
         Sender { service, site, instance: extend(site, INSTANCE) }
     }
@@ -55,7 +56,8 @@ impl Sender {
     }
 
     pub(super) fn of(labels: &impl LabelView) -> Self {
-        Sender::new(|seed, name| labels.with(name, |value| Sender::hash(seed, value)))
+        let extend = |seed, name: &str| labels.with(name, |value| Sender::hash(seed, value));
+        labels.with(TENANT_LABEL, |tenant| Sender::new(tenant, extend))
     }
 }
 

@@ -164,6 +164,13 @@ impl Plan {
         Some(CoverageRequest { days, resolutions: policy.resolutions().collect() })
     }
 
+    /// Reserves the rollups that [`Plan::use_rollups`] has just chosen for one tenant of a query over several.
+    pub fn assign_rollups(&mut self, tenant: &str) {
+        for selector in &mut self.selectors {
+            selector.tenant_rollups.insert(tenant.to_owned(), std::mem::take(&mut selector.rollups));
+        }
+    }
+
     /// Makes the selectors read rollups where `coverage` allows it. Returns warnings for the response.
     pub fn use_rollups(&mut self, policy: &RollupPolicy, coverage: &Coverage) -> Vec<String> {
         let days = coverage.days();
