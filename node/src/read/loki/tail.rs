@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Extension;
@@ -19,8 +19,9 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, StatusCode, Uri};
 use oteld_columnar::model::RequestId;
+use oteld_columnar::model::Tenant;
 use oteld_query::logql::{self, Direction, Entry, Labels, Plan, QueryParameters, QueryResult, QueryTime};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::error::LokiError;
@@ -32,7 +33,7 @@ use crate::read::leaf_client::{LeafOptions, ReadState};
 use crate::tenancy::RequestContext;
 
 /// Maximum concurrent tails per front. Each tail polls the cluster outside the query concurrency limit.
-const TAILS_MAX: usize = 32;
+const TAILS_MAX: usize = 64;
 
 /// Delay between two polls of a live tail.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -61,14 +62,30 @@ const PING_AFTER: Duration = Duration::from_secs(20);
 /// Maximum size of an incoming WebSocket message. Clients send only control frames.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// Returns the `tail` route, with a semaphore that limits concurrent tails.
+/// Returns the `tail` route, with the slots that limit concurrent tails.
 pub(super) fn route() -> MethodRouter<ReadState> {
-    get(tail).layer(Extension(Arc::new(Semaphore::new(TAILS_MAX))))
+    get(tail).layer(Extension(Arc::new(Slots::default())))
+}
+
+/// The tenants of the running tails. A tail holds the strong reference.
+#[derive(Default)]
+struct Slots(Mutex<Vec<Weak<Tenant>>>);
+
+impl Slots {
+    /// Returns `None` if the tenant already has as many slots as remain free, so that it cannot take them all.
+    fn acquire(&self, tenant: &Tenant) -> Option<Arc<Tenant>> {
+        let mut slots = self.0.lock();
+        slots.retain(|slot| slot.strong_count() > 0);
+        let own = slots.iter().filter_map(Weak::upgrade).filter(|holder| **holder == *tenant).count();
+        let slot = (own < TAILS_MAX - slots.len()).then(|| Arc::new(tenant.clone()))?;
+        slots.push(Arc::downgrade(&slot));
+        Some(slot)
+    }
 }
 
 async fn tail(
     State(state): State<ReadState>,
-    Extension(permits): Extension<Arc<Semaphore>>,
+    Extension(slots): Extension<Arc<Slots>>,
     Extension(context): Extension<RequestContext>,
     (headers, uri): (HeaderMap, Uri),
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
@@ -102,18 +119,14 @@ async fn tail(
     let busy = || {
         LokiError::status(
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("too many concurrent tail requests (limit: {TAILS_MAX})"),
+            format!(
+                "too many concurrent tail requests (limit: {TAILS_MAX}, and half of that for one tenant)"
+            ),
         )
     };
-    let permit = permits.try_acquire_owned().map_err(|_| busy())?;
-    let follower = Follower {
-        state,
-        context,
-        parameters,
-        plan,
-        cursor: Cursor::new(times.start, delay),
-        _permit: permit,
-    };
+    let slot = slots.acquire(parameters.tenant.strictest(|_| None)).ok_or_else(busy)?;
+    let follower =
+        Follower { state, context, parameters, plan, cursor: Cursor::new(times.start, delay), _slot: slot };
     let upgrade = upgrade.protocols([SUBPROTOCOL_NAME]).max_message_size(MESSAGE_BYTES_MAX);
     Ok(upgrade.on_upgrade(|socket| follower.follow(socket)))
 }
@@ -129,7 +142,7 @@ struct Follower {
     parameters: Parameters,
     plan: Plan,
     cursor: Cursor,
-    _permit: OwnedSemaphorePermit,
+    _slot: Arc<Tenant>,
 }
 
 impl Follower {
@@ -384,5 +397,16 @@ mod tests {
         let mut cursor = Cursor::new(0, 5 * SECOND);
         assert_eq!(poll(&mut cursor, 100, &[94, 95, 96], 100), (vec![94], None));
         assert_eq!(poll(&mut cursor, 102, &[94, 95, 96], 100), (vec![95, 96], None));
+    }
+
+    #[test]
+    fn one_tenant_cannot_take_all_slots_of_tails() {
+        let slots = Slots::default();
+        let take_all = |name| Vec::from_iter(std::iter::from_fn(|| slots.acquire(&Tenant::new(name))));
+        let first = take_all("a");
+        let second = take_all("b");
+        assert_eq!([first.len(), second.len()], [32, 16]);
+        drop(first);
+        assert_eq!(take_all("c").len(), 24);
     }
 }
