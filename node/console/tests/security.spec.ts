@@ -1,29 +1,9 @@
 // Tokens, tenants, and telemetry as untrusted text.
-import { writeFileSync } from "node:fs";
 import { POLICY } from "../scripts/proxy";
-import { expect, test as base } from "./harness/fixtures";
-import type { Oteld } from "./harness/oteld";
+import { expect } from "./harness/fixtures";
 import { button, expectAccessible, heading, link, loaded, messages, rows, submit } from "./harness/page";
-import { Sender, spanId, traceId } from "./harness/telemetry";
-
-const ADMIN_TOKEN = crypto.randomUUID();
-const AS_ADMIN = { Authorization: `Bearer ${ADMIN_TOKEN}` };
-
-const test = base.extend<{ secured: Oteld }>({
-  secured: async ({ createNode }, use) => {
-    const node = await createNode("secured");
-    writeFileSync(`${node.directory}/admin.token`, ADMIN_TOKEN);
-    await node.run({ "auth.admin_token_file": `${node.directory}/admin.token` });
-    for (const tenant of ["shop", "ads"]) {
-      await new Sender(node, { ...AS_ADMIN, "X-Scope-OrgID": tenant }).logs([{ text: `line of ${tenant}` }]);
-    }
-    await use(node);
-  },
-});
-
-function createToken(node: Oteld, grant: object): Promise<{ id: number; token: string }> {
-  return node.post("query", "/api/v1/admin/tokens", { name: "test", all_tenants: false, ...grant }, AS_ADMIN);
-}
+import { ADMIN_TOKEN, AS_ADMIN, createToken, test } from "./harness/secured";
+import { spanId, traceId } from "./harness/telemetry";
 
 test("a read token opens its tenant, but not the cluster, until it is revoked", async ({ page, secured }) => {
   const { id, token } = await createToken(secured, { tenant: "shop", scopes: ["read"] });

@@ -3,7 +3,8 @@ import { signal } from "@preact/signals";
 import { parseJson } from "../model/json";
 import { queryString, type Params } from "../model/params";
 import { endingAt, rfc3339, SECOND, type TimeRange } from "../model/time";
-import { requireSignIn, session, storeSession, tenant, token, type ProviderTokens } from "../state/credentials";
+import { recordRefusal } from "../state/access";
+import { caller, requireSignIn, session, storeSession, tenant, token, type ProviderTokens } from "../state/credentials";
 
 export const ADMIN_API = "/api/v1/admin";
 
@@ -56,9 +57,11 @@ export function get<Body>(path: string, params: Params = {}, headers: HeadersIni
   return {
     key: url,
     async run(signal) {
+      const requester = caller.value;
       const response = await authorizedFetch(url, { signal, headers });
       if (!response.ok) {
         const error = await readError(response);
+        recordRefusal(requester, error.message);
         // A server can allow anonymous queries and still protect the admin API.
         if (error.status === 401 && (token.value || !path.startsWith(ADMIN_API)))
           requireSignIn(token.value ? error.message : undefined);

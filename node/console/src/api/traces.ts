@@ -2,6 +2,7 @@
 import { formatDuration } from "../model/format";
 import { align, place, type Grid, type Labels, type Matrix, type Series } from "../model/series";
 import { fieldSyntax, withMetricStage, withStage } from "../model/spansets";
+import { TENANT_LABEL } from "../model/tenants";
 import { SECOND, toMillis, type TimeRange } from "../model/time";
 import { isComparison } from "../model/traceql";
 import { get, map, type Query } from "./http";
@@ -157,7 +158,7 @@ export function inSeconds({ start, end }: TimeRange) {
 
 /** Finds the traces with the newest matching spans. */
 export function searchTraces(query: string, range: TimeRange, limit: number): Query<TraceHit[]> {
-  const q = withStage(query, "select(status, resource.service.name)");
+  const q = withStage(query, `select(status, resource.service.name, resource.${TENANT_LABEL})`);
   const { start, end } = inSeconds(range);
   // A search includes the whole second of its end, which must be after its start.
   const params = { q, start: Math.min(start, end - 2), end: end - 1, limit, spss: SPANS_PER_HIT };

@@ -5,7 +5,7 @@ import { filterMatchers, metricSelector, serviceFilters } from "../model/promql"
 import { bucketGrid, type Matrix } from "../model/series";
 import { durationLiteral } from "../model/source";
 import { DAY, MINUTE, SECOND, type TimeRange } from "../model/time";
-import { identity, tenant } from "../state/credentials";
+import { caller } from "../state/credentials";
 import { now } from "../state/router";
 import { requestCondition } from "./history";
 import { all, andThen, constant, map, type Query } from "./http";
@@ -54,7 +54,7 @@ export function serviceDeploys(service: string, range: TimeRange): Query<Deploy[
 
 /** All charts of a service ask for its deploys. */
 function oncePerPage<T>(query: Query<T>): Query<T> {
-  return shared(query, `${tenant.value} ${identity.value} ${now.value}`);
+  return shared(query, `${caller.value} ${now.value}`);
 }
 
 export function versionStatistics(service: string, range: TimeRange): Query<VersionStatistics[]> {

@@ -6,13 +6,19 @@ import { NewAlertDialog } from "../pages/alerts/AlertDialog";
 import { PinDialog } from "../pages/boards/PinDialog";
 import { SaveDialog } from "../pages/boards/SaveDialog";
 import { TracePage } from "../pages/trace/TracePage";
-import { identity, signInPrompt, tenant } from "../state/credentials";
+import { refusal } from "../state/access";
+import { caller, signInPrompt } from "../state/credentials";
 import { closeDialog, dialog } from "../state/dialog";
 import { pageLink, path } from "../state/router";
 import { isRedeeming } from "./oidc";
-import { PAGES } from "./pages";
+import { isAvailable, PAGES } from "./pages";
 import { Sidebar } from "./Sidebar";
 import { SignIn } from "./SignIn";
+
+const REFUSAL_REASONS = {
+  several: "This page shows one tenant at a time: select one under Tenant.",
+  restricted: "This page describes the whole tenant, and you may read only a part of it.",
+};
 
 export function App() {
   const main = useRef<HTMLElement>(null);
@@ -27,7 +33,7 @@ export function App() {
   if (signInPrompt.value) return <SignIn {...signInPrompt.value} />;
   // The keys discard all loaded data when the credentials or the page change.
   return (
-    <div class="app" key={`${tenant.value} ${identity.value}`}>
+    <div class="app" key={caller.value}>
       <button class="button skip" onClick={focusPage}>
         Skip to the page
       </button>
@@ -54,6 +60,8 @@ function CurrentPage() {
   const traceId = /^traces\/([^/]+)$/.exec(path.value)?.[1];
   if (traceId) return <TracePage traceId={traceId} />;
   const page = PAGES.find((page) => page.path === path.value);
+  if (page && refusal.value && !isAvailable(page))
+    return <DeadEnd title={page.title} reason={REFUSAL_REASONS[refusal.value]} />;
   return page ? (
     <page.Component />
   ) : (

@@ -6,13 +6,15 @@ import { activeTenants, storedTenants } from "../api/usage";
 import { Icon, type IconName } from "../components/Icon";
 import { Dialog } from "../components/layout";
 import { formatCount } from "../model/format";
+import { TENANT_SEPARATOR } from "../model/tenants";
 import { SECOND } from "../model/time";
 import { VERDICT_TONES } from "../pages/cluster/tones";
+import { refusal } from "../state/access";
 import { signOut, tenant, token, userName } from "../state/credentials";
 import { pageLink, path, setParams, viewLink } from "../state/router";
 import { isDark, toggleTheme } from "../state/theme";
 import { useQuery } from "../state/useQuery";
-import { PAGES } from "./pages";
+import { isAvailable, PAGES } from "./pages";
 import { ShortcutHelp, useShortcuts } from "./shortcuts";
 
 const TENANTS_MAX = 8;
@@ -34,8 +36,8 @@ export function Sidebar() {
         <span class="sidebar-label">oteld</span>
       </a>
       <nav class="menu" aria-label="Pages">
-        {PAGES.map((page) => (
-          <a href={pageLink(page.path)} title={page.title} aria-current={page.path === section}>
+        {PAGES.filter(isAvailable).map((page) => (
+          <a key={page.path} href={pageLink(page.path)} title={page.title} aria-current={page.path === section}>
             <Icon name={page.icon} />
             <span class="sidebar-label">{page.title}</span>
             {page.path === "alerts" && <FiringCount />}
@@ -46,7 +48,7 @@ export function Sidebar() {
       <div class="menu">
         <Command
           icon="tenant"
-          label={tenant.value ? `Tenant: ${tenant.value}` : "Tenant"}
+          label={tenant.value ? `Tenant: ${tenant.value}` : refusal.value === "several" ? "Tenant: several" : "Tenant"}
           onClick={() => setDialog("tenant")}
         />
         <Command icon="theme" label={isDark.value ? "Light theme" : "Dark theme"} onClick={toggleTheme} />
@@ -94,8 +96,11 @@ function TenantDialog({ onClose }: { onClose(): void }) {
   // A user who may see neither list types the name.
   const stored = useQuery(storedTenants).data ?? [];
   const active = useQuery(activeTenants).data ?? [];
-  const tenants = [...new Set([...stored, ...active])].sort();
-  const matches = tenants.filter((known) => name === tenant.value || known.includes(name));
+  const tenants = [...new Set([...stored, ...active, ...tenant.value.split(TENANT_SEPARATOR)])].filter(Boolean).sort();
+  // The list completes the last of the typed names.
+  const earlier = name === tenant.value ? [""] : name.split(TENANT_SEPARATOR);
+  const last = earlier.pop() ?? "";
+  const matches = tenants.filter((known) => known.includes(last) && !earlier.includes(known));
   function submit(event: Event) {
     event.preventDefault();
     setParams({ tenant: name });
@@ -116,7 +121,11 @@ function TenantDialog({ onClose }: { onClose(): void }) {
         {matches.length > 0 && (
           <nav class="menu tenant-list" aria-label="Tenants">
             {matches.slice(0, TENANTS_MAX).map((known) => (
-              <a href={viewLink({ tenant: known })} aria-current={known === tenant.value} onClick={onClose}>
+              <a
+                href={viewLink({ tenant: [...earlier, known].join(TENANT_SEPARATOR) })}
+                aria-current={known === tenant.value}
+                onClick={onClose}
+              >
                 <span class="truncate">{known}</span>
               </a>
             ))}
@@ -125,7 +134,10 @@ function TenantDialog({ onClose }: { onClose(): void }) {
             )}
           </nav>
         )}
-        <p class="muted">Leave it empty for {token.value ? "the tenant of your token" : "the default tenant"}.</p>
+        <p class="muted">
+          Leave it empty for {token.value ? "the tenant of your token" : "the default tenant"}. To read several tenants,
+          enter <code>a|b</code>.
+        </p>
         <button class="button primary">Switch</button>
       </form>
     </Dialog>

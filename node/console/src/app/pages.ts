@@ -10,6 +10,7 @@ import { ServicesPage } from "../pages/services/ServicesPage";
 import { SlosPage } from "../pages/slos/SlosPage";
 import { TracesPage } from "../pages/traces/TracesPage";
 import { UsagePage } from "../pages/usage/UsagePage";
+import { refusal, type Refusal } from "../state/access";
 
 export const PAGES = [
   { path: "", title: "Overview", icon: "overview", shortcut: "o", Component: OverviewPage },
@@ -24,3 +25,14 @@ export const PAGES = [
   { path: "usage", title: "Usage", icon: "usage", shortcut: "u", Component: UsagePage },
   { path: "cluster", title: "Cluster", icon: "cluster", shortcut: "c", Component: ClusterPage },
 ] as const;
+
+const WHOLE_TENANT_PAGES = ["alerts", "slos", "senders", "usage"];
+
+const REFUSED_PAGES: Record<Refusal, string[]> = {
+  several: [...WHOLE_TENANT_PAGES, "boards"],
+  restricted: WHOLE_TENANT_PAGES,
+};
+
+export function isAvailable({ path }: { path: string }): boolean {
+  return !refusal.value || !REFUSED_PAGES[refusal.value].includes(path);
+}

@@ -1,6 +1,7 @@
 // The frames of pages, panels and dialogs.
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
+import { isWholeTenant } from "../state/access";
 import { dialog as shellDialog } from "../state/dialog";
 import { IconButton } from "./controls";
 
@@ -30,7 +31,7 @@ export function Page({ title, parent, actions, canSave = true, children }: PageP
         <h1 class="truncate">{title}</h1>
         <div class="actions">
           {actions}
-          {canSave && (
+          {canSave && isWholeTenant.value && (
             <IconButton icon="bookmark" label="Save this view" onClick={() => (shellDialog.value = { kind: "save" })} />
           )}
         </div>

@@ -62,10 +62,16 @@ export function Skeleton() {
 }
 
 function PartialResult({ warnings }: { warnings: string[] }) {
+  // The usual summary would pass a permanently empty chart off as a passing fault.
+  const lacksStatistics = warnings.some((warning) => warning.includes("so a selector hides them"));
   return (
     <Notice tone="warning">
       <details>
-        <summary>This result may be incomplete</summary>
+        <summary>
+          {lacksStatistics
+            ? "The service statistics are hidden from your restricted view"
+            : "This result may be incomplete"}
+        </summary>
         {warnings.map((warning) => (
           <p>{warning}</p>
         ))}

@@ -4,11 +4,13 @@ import { ERROR_LEVELS, labelsOf } from "./errors";
 import type { Labels } from "./series";
 import { INTERVAL } from "./source";
 import { escapeRegex, quote, quoteQuery } from "./syntax";
+import { TENANT_LABEL } from "./tenants";
 
 export const ALL_LOGS = '{service_name=~".+"}';
 
 /** The fields that identify the process or file that a line came from. */
 const SOURCE_FIELDS = [
+  TENANT_LABEL,
   "service_name",
   "service_namespace",
   "service_instance_id",

@@ -40,6 +40,9 @@ export const userName = computed(() => {
 /** If empty, the server selects the token's tenant or the default one. */
 export const tenant = computed(() => param("tenant"));
 
+/** Changes when the same request may get another answer. */
+export const caller = computed(() => `${tenant.value} ${identity.value}`);
+
 /** Set while the sign-in form replaces the page. */
 export const signInPrompt = signal<{ isRequired: boolean; reason?: string } | undefined>(undefined);
 

@@ -2,6 +2,7 @@
 import { chartRows } from "../../model/csv";
 import { isUnlabelled, plotsByLabels, type Plot } from "../../model/plots";
 import type { Matrix, Series } from "../../model/series";
+import { isWholeTenant } from "../../state/access";
 import { dialog, type ChartSubject } from "../../state/dialog";
 import { paramList } from "../../state/router";
 import { withSearchDescription } from "../../state/search";
@@ -26,8 +27,12 @@ export function ChartActions({ label, matrix: { grid, series }, toPlots, ...subj
   return (
     <div class="chart-actions">
       {isExact && <CsvButton subject="chart" name={label} rows={() => chartRows(grid, toPlots(series))} />}
-      <IconButton icon="pin" label="Pin to board" onClick={() => (dialog.value = { kind: "pin", chart })} />
-      <IconButton icon="bell" label="Create alert" onClick={() => (dialog.value = { kind: "alert", chart })} />
+      {isWholeTenant.value && (
+        <>
+          <IconButton icon="pin" label="Pin to board" onClick={() => (dialog.value = { kind: "pin", chart })} />
+          <IconButton icon="bell" label="Create alert" onClick={() => (dialog.value = { kind: "alert", chart })} />
+        </>
+      )}
     </div>
   );
 }

@@ -18,6 +18,7 @@ import {
   type PanelPosition,
 } from "../../model/board";
 import { parseDuration } from "../../model/time";
+import { isWholeTenant } from "../../state/access";
 import { DEFAULT_RANGE, range, rangeText } from "../../state/range";
 import { pageLink, param, replaceParams } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
@@ -100,9 +101,11 @@ function Content({ item }: { item: Saved<Board> }) {
               Add a panel
             </button>
           )}
-          <Toggle isOn={isEditing} onChange={setEditing}>
-            Edit panels
-          </Toggle>
+          {isWholeTenant.value && (
+            <Toggle isOn={isEditing} onChange={setEditing}>
+              Edit panels
+            </Toggle>
+          )}
           <ItemActions item={item} onMoved={(board) => replaceParams({ board })} />
         </div>
       </div>

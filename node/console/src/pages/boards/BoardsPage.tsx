@@ -5,6 +5,7 @@ import { Icon } from "../../components/Icon";
 import { Page, Panel } from "../../components/layout";
 import { Empty, Result } from "../../components/states";
 import { secondary, Table, type Column } from "../../components/Table";
+import { isWholeTenant } from "../../state/access";
 import { param } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { BoardPage } from "./BoardPage";
@@ -33,15 +34,23 @@ function Listing() {
   const [isImporting, setImporting] = useState(false);
   const noBoards = (
     <Empty title="No boards yet">
-      Select <Icon name="pin" /> <strong>Pin to board</strong> below any chart.
+      {isWholeTenant.value && (
+        <>
+          Select <Icon name="pin" /> <strong>Pin to board</strong> below any chart.
+        </>
+      )}
     </Empty>
   );
   const noViews = (
     <Empty title="No saved views yet">
-      Select <Icon name="bookmark" /> <strong>Save this view</strong> at the top of any page.
+      {isWholeTenant.value && (
+        <>
+          Select <Icon name="bookmark" /> <strong>Save this view</strong> at the top of any page.
+        </>
+      )}
     </Empty>
   );
-  const importButton = (
+  const importButton = isWholeTenant.value && (
     <button class="button" onClick={() => setImporting(true)}>
       Import
     </button>

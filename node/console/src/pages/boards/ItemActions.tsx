@@ -6,6 +6,7 @@ import { download } from "../../components/download";
 import { FormDialog, RenameDialog } from "../../components/forms";
 import { checkName } from "../../model/board";
 import { plural } from "../../model/format";
+import { isWholeTenant } from "../../state/access";
 
 interface ItemActionsProps {
   item: Saved;
@@ -27,13 +28,21 @@ export function ItemActions({ item, onMoved }: ItemActionsProps) {
   }
   return (
     <div class="icon-row">
-      <IconButton icon="edit" label={`Rename ${item.name}`} onClick={() => setTask({ kind: "rename", target: item })} />
+      {isWholeTenant.value && (
+        <IconButton
+          icon="edit"
+          label={`Rename ${item.name}`}
+          onClick={() => setTask({ kind: "rename", target: item })}
+        />
+      )}
       {isBoard(item) && <IconButton icon="download" label={`Export ${item.name}`} onClick={() => exportBoard(item)} />}
-      <IconButton
-        icon="trash"
-        label={`Delete ${item.name}`}
-        onClick={() => setTask({ kind: "delete", target: item })}
-      />
+      {isWholeTenant.value && (
+        <IconButton
+          icon="trash"
+          label={`Delete ${item.name}`}
+          onClick={() => setTask({ kind: "delete", target: item })}
+        />
+      )}
       {task?.kind === "rename" && (
         <RenameDialog title={`Rename the ${noun}`} name={target.name} onRename={renameTo} onClose={close} />
       )}

@@ -6,6 +6,7 @@ import { Facet, FacetValues } from "../../components/facets";
 import { Panel } from "../../components/layout";
 import { Result } from "../../components/states";
 import { logKey } from "../../model/fields";
+import { TENANT_LABEL } from "../../model/tenants";
 import { range } from "../../state/range";
 import { facetQuery } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
@@ -23,7 +24,7 @@ export function Fields({ lines }: { lines: LogLine[] }) {
     <Panel title="Fields">
       <div class="side-list">
         {[...names].map((name) => (
-          <Facet key={name} name={name} startsOpen={PINNED.includes(name)}>
+          <Facet key={name} name={name} startsOpen={PINNED.includes(name) || name === TENANT_LABEL}>
             <FieldValues field={name} />
           </Facet>
         ))}

@@ -10,7 +10,7 @@ import { isStackTrace, stackTracesInJson } from "../../model/stack";
 import { addTerm, hasTerm } from "../../model/terms";
 import { traceLink } from "../../state/links";
 import { param, viewLink } from "../../state/router";
-import { toggleColumn } from "./columns";
+import { FIXED_COLUMNS, toggleColumn } from "./columns";
 import { FieldButtons } from "./FieldButtons";
 import { surroundingLink } from "./SurroundingLines";
 
@@ -30,7 +30,7 @@ export function LineDetails({ line, words }: { line: LogLine; words: string[] })
   const actions = (field: string, value: string) => (
     <>
       <FieldButtons field={field} value={value} />
-      {field !== "service_name" && (
+      {!FIXED_COLUMNS.has(field) && (
         <IconButton icon="column" label={`Toggle the column ${field}`} onClick={() => toggleColumn(field)} />
       )}
     </>

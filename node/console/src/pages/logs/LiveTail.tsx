@@ -60,7 +60,7 @@ export function LiveTail({ query }: { query: string }) {
         {lines.length > 0 ? (
           <LogTable
             lines={lines}
-            columns={currentColumns()}
+            columns={currentColumns(lines)}
             words={currentWords()}
             openId={openId}
             onOpen={setOpenId}

@@ -8,6 +8,7 @@ import { formatPreciseTime } from "../../model/format";
 import { matchingFields } from "../../model/line";
 import { toMillis } from "../../model/time";
 import { param, replaceParams } from "../../state/router";
+import { FIXED_COLUMNS } from "./columns";
 import { Level } from "./Level";
 import { LineDetails } from "./LineDetails";
 
@@ -58,7 +59,7 @@ export function LogTable({ lines, columns, words, openId, onOpen }: LogTableProp
             <th>Time</th>
             <th>Level</th>
             {columns.map((column) => (
-              <th>{column === "service_name" ? "Service" : column}</th>
+              <th>{FIXED_COLUMNS.get(column) ?? column}</th>
             ))}
             <th class="wide">Message</th>
           </tr>

@@ -132,7 +132,7 @@ function Lines({ lines, limit }: { lines: LogLine[]; limit: number }) {
       </div>
       <LogTable
         lines={lines}
-        columns={currentColumns()}
+        columns={currentColumns(lines)}
         words={currentWords()}
         openId={param("line")}
         onOpen={(line) => replaceParams({ line })}

@@ -43,10 +43,12 @@ test("labels and values from a link cannot carry syntax, and values of one label
   );
 });
 
-test("the default breakdown keeps states apart, or else services", () => {
+test("the default breakdown keeps tenants apart, and states or else services", () => {
   const by = (labels: string[], ...filters: string[]) =>
     defaultBreakdown(metric("counter"), labels, parseFilters(filters));
   expect(by(["cpu", "service_name", "state"])).toEqual(["state"]);
   expect(by(["job", "service_name"])).toEqual(["service_name"]);
   expect(by(["job", "service_name"], "service_name=a")).toEqual([]);
+  expect(by(["__tenant_id__", "job"])).toEqual(["__tenant_id__", "job"]);
+  expect(by(["__tenant_id__", "job"], "__tenant_id__=a")).toEqual(["job"]);
 });

@@ -2,6 +2,7 @@
 import type { Metric } from "../../model/metrics";
 import { filterMatchers, labelName, metricSelector, type Filter } from "../../model/promql";
 import { durationLiteral } from "../../model/source";
+import { TENANT_LABEL } from "../../model/tenants";
 import { MINUTE } from "../../model/time";
 import { PER_SECOND, rateUnit } from "../../model/units";
 
@@ -69,12 +70,13 @@ export function stateLabels({ type }: Metric, labels: string[]): string[] {
   return states.length > 0 ? states : labels.filter((label) => /^type$|_memory_type$/.test(label));
 }
 
-/** Keeps states apart, or else services. */
+/** Keeps tenants apart, and within them states, or else services. */
 export function defaultBreakdown(metric: Metric, labels: string[], filters: Filter[]): string[] {
   const states = stateLabels(metric, labels);
-  if (states.length > 0) return states;
+  const tenant = labels.includes(TENANT_LABEL) && !isFixed(TENANT_LABEL, filters) ? [TENANT_LABEL] : [];
+  if (states.length > 0) return [...tenant, ...states];
   const service = ["service_name", "service", "job"].find((label) => labels.includes(label));
-  return service && !isFixed(service, filters) ? [service] : [];
+  return service && !isFixed(service, filters) ? [...tenant, service] : tenant;
 }
 
 /** Tests whether the filters leave a label only one value. */

@@ -5,6 +5,7 @@ import { findAnomalies, serviceStatistics, type Anomalies } from "../../api/serv
 import { Page, Panel } from "../../components/layout";
 import { Empty, Notice, Result } from "../../components/states";
 import { MINUTE } from "../../model/time";
+import { isWholeTenant } from "../../state/access";
 import { pageLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { ProblemHint } from "../senders/ProblemHint";
@@ -34,7 +35,7 @@ export function OverviewPage() {
         </>
       }
     >
-      <AlertBanner />
+      {isWholeTenant.value && <AlertBanner />}
       <AnomalyBanner />
       <div class="columns">
         <SpanArrivals />

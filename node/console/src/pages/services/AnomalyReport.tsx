@@ -65,7 +65,10 @@ export function AnomalyReport() {
               />
             ))}
             {anomalies.repeated_calls.length > 0 && (
-              <Panel title="Repeated calls" note="Possible N+1 queries. They do not affect the ranking.">
+              <Panel
+                title="Repeated calls"
+                note="Possible N+1 queries. A new one is evidence if its requests became slower."
+              >
                 <Table name="Calls" columns={REPEATED_COLUMNS} rows={anomalies.repeated_calls} />
               </Panel>
             )}

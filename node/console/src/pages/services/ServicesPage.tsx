@@ -6,6 +6,7 @@ import { Page, Panel } from "../../components/layout";
 import { EmptyRange, Result } from "../../components/states";
 import { TimeControls } from "../../components/TimeControls";
 import { formatCount } from "../../model/format";
+import { isWholeTenant } from "../../state/access";
 import { logsLink, serviceLink, traceSearchLink } from "../../state/links";
 import { range } from "../../state/range";
 import { pageLink, param } from "../../state/router";
@@ -92,8 +93,8 @@ function ServicePage({ service }: { service: string }) {
           <LinkButton icon="metrics" href={pageLink("metrics", { service })}>
             Metrics
           </LinkButton>
-          <AddAlertsButton service={service} />
-          <AddSloButton service={service} />
+          {isWholeTenant.value && <AddAlertsButton service={service} />}
+          {isWholeTenant.value && <AddSloButton service={service} />}
         </div>
       </div>
       {tab === "errors" ? <ErrorGroups service={service} /> : <ServiceDetails service={service} result={result} />}

@@ -1,9 +1,9 @@
 // One row of the waterfall.
-import { Swatch } from "../../components/display";
+import { Badge, Swatch } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Highlight } from "../../components/text";
 import { formatDuration } from "../../model/format";
-import { hasFailed, type SpanNode } from "./tree";
+import { hasFailed, tenantOf, type SpanNode } from "./tree";
 
 /** The part of the trace that the time axis shows. */
 export interface Scale {
@@ -31,6 +31,8 @@ export function rowId({ key }: SpanNode): string {
 export function SpanRow({ node, scale, color, text, onSelect, onToggle, ...state }: SpanRowProps) {
   const { span, depth, offsetMs } = node;
   const isParent = node.children.length > 0;
+  const tenant = tenantOf(span);
+  const entersTenant = tenant !== (node.parent ? tenantOf(node.parent.span) : "");
   const percent = (time: number) => (100 * (time - scale.offsetMs)) / scale.durationMs;
   const left = Math.max(0, percent(offsetMs));
   const width = Math.min(100, percent(offsetMs + span.duration_ms)) - left;
@@ -56,6 +58,7 @@ export function SpanRow({ node, scale, color, text, onSelect, onToggle, ...state
           </span>{" "}
           <Highlight text={span.name} match={text} />
         </span>
+        {entersTenant && <Badge>{tenant}</Badge>}
         {hasFailed(node) && (
           <span class="bad" role="img" aria-label="failed">
             <Icon name="alert" />

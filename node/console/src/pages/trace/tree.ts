@@ -3,6 +3,7 @@ import type { Span } from "../../api/traces";
 import { failureText, isFailure } from "../../model/errors";
 import { formatValue } from "../../model/format";
 import { labelColors } from "../../model/plots";
+import { TENANT_LABEL } from "../../model/tenants";
 import { parseUnixNano, toMillis, type TimeRange } from "../../model/time";
 
 export interface SpanNode {
@@ -89,10 +90,11 @@ export function visibleRows(nodes: SpanNode[], collapsedKeys: Set<string>, match
   });
 }
 
-/** Returns whether each word is in the span's names, status, exception or `key=value` attributes, ignoring case. */
+/** Returns whether each word is in the span's tenant, names, status, exception or `key=value` attributes, ignoring case. */
 export function matchesText(span: Span, words: string): boolean {
   const attributes = Object.entries(span.attributes).map(([key, value]) => `${key}=${formatValue(value)}`);
   const text = [
+    tenantOf(span),
     span.service,
     span.name,
     span.span_id,
@@ -107,6 +109,11 @@ export function matchesText(span: Span, words: string): boolean {
     .toLowerCase()
     .split(" ")
     .every((word) => text.includes(word));
+}
+
+/** Empty unless the caller reads several tenants. */
+export function tenantOf({ resource }: Span): string {
+  return String(resource[TENANT_LABEL] ?? "");
 }
 
 export function hasFailed({ span }: SpanNode): boolean {

@@ -9,6 +9,7 @@ import { Result } from "../../components/states";
 import { shortName, unlistedCount, type Distribution, type ValueCounts } from "../../model/comparison";
 import { formatCount, plural } from "../../model/format";
 import { durationHistogramInput } from "../../model/spansets";
+import { TENANT_LABEL } from "../../model/tenants";
 import { chosenValues } from "../../model/terms";
 import { range } from "../../state/range";
 import { param } from "../../state/router";
@@ -18,7 +19,7 @@ import { isRejected } from "./Results";
 import { searchKey } from "./terms";
 import { ValueFilters } from "./ValueFilters";
 
-const PINNED = ["resource.service.name", "status", "name"];
+const PINNED = [`resource.${TENANT_LABEL}`, "resource.service.name", "status", "name"];
 
 export function Attributes({ query }: { query: string }) {
   const result = useQuery(surveyAttributes(query, range.value));
@@ -75,7 +76,7 @@ function Attribute(props: AttributeProps) {
     </small>
   );
   return (
-    <Facet name={name} label={shortName(name)} startsOpen={PINNED.slice(0, 2).includes(name)} note={note}>
+    <Facet name={name} label={shortName(name)} startsOpen={PINNED.slice(0, 3).includes(name)} note={note}>
       <Values {...props} />
     </Facet>
   );

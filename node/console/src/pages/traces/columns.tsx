@@ -3,6 +3,7 @@ import type { SpanHit } from "../../api/traces";
 import { Badge, Meter } from "../../components/display";
 import { secondary, type Column } from "../../components/Table";
 import { formatCount, formatDuration, formatPreciseTime } from "../../model/format";
+import { TENANT_LABEL } from "../../model/tenants";
 import { selectedFields } from "../../model/traceql";
 import { traceLink } from "../../state/links";
 import type { TraceRow } from "./hits";
@@ -30,9 +31,10 @@ function durationColumn(rows: { durationMs: number }[], zero: string): Column<{ 
   };
 }
 
-/** A column for each field of `select()` that the response has, with its distinct values among a row's spans. */
+/** Columns for the tenant and each field of `select()`, if the response has them, with the values of a row's spans. */
 function selectedColumns<Row>(rows: Row[], query: string, spans: (row: Row) => SpanHit[]): Column<Row>[] {
-  return selectedFields(query).flatMap(({ field, key }) => {
+  const others = selectedFields(query).filter(({ key }) => key !== TENANT_LABEL);
+  return [{ field: "Tenant", key: TENANT_LABEL }, ...others].flatMap(({ field, key }) => {
     const text = (row: Row) => [...new Set(spans(row).flatMap(({ fields }) => fields[key] ?? []))].join(", ");
     return rows.some(text) ? [{ title: field, cell: (row: Row) => <code title={text(row)}>{text(row)}</code> }] : [];
   });
