@@ -16,11 +16,11 @@ BACKOFF_SECONDS = 0.2
 SPAN_DELAY_SECONDS_MAX = 30
 
 
-def post(connection, signal, body):
+def post(connection, signal, body, headers=HEADERS):
     """Sends a request until it is acknowledged, and returns the number of retries."""
     deadline = time.monotonic() + RETRY_SECONDS_MAX
     for retries in itertools.count():
-        connection.request("POST", f"/v1/{signal}", body, HEADERS)
+        connection.request("POST", f"/v1/{signal}", body, headers)
         response = connection.getresponse()
         text = response.read()
         if response.status == 200:

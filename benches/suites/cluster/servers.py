@@ -81,14 +81,17 @@ class Cluster(Oteld):
         self.wait_until_below(IDLE_CORES_PER_NODE_MAX * len(self.nodes) + IDLE_CORES_MARGIN)
         self.idle = self.meter.measure(self.options.idle_seconds)
 
+    def settle_to_idle(self):
+        """Waits until the CPU use is close to the recorded idle usage."""
+        self.wait_until_below(1.5 * self.idle.cores + IDLE_CORES_MARGIN)
+
     def flush_and_settle(self):
         """Waits for lagging replicas, flushes all nodes, and waits for the end of compactions."""
-        idle_cores_max = 1.5 * self.idle.cores + IDLE_CORES_MARGIN
-        self.wait_until_below(idle_cores_max)
+        self.settle_to_idle()
         errors = [replica["error"] for shard in self.flush() for replica in shard["replicas"] if replica.get("error")]
         if errors:
             raise BenchmarkError(f"cannot flush {self.label}: {errors[0]}")
-        self.wait_until_below(idle_cores_max)
+        self.settle_to_idle()
 
 
 @contextlib.contextmanager

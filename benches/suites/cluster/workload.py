@@ -49,10 +49,13 @@ class Recorder(http.server.BaseHTTPRequestHandler):
 
 def metric_requests(options, dataset):
     series = max(1, int(dataset.items * SERIES_PER_POINT / SCRAPES))
-    arguments = flags(protocol="otlp", series=series, scrapes=SCRAPES, end=dataset.end, churn=0, connections=1)
+    arguments = flags(
+        protocol="otlp", series=series, scrapes=SCRAPES, end=dataset.end, seed=dataset.seed, churn=0, connections=1
+    )
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Recorder) as server:
         server.bodies = []
-        threading.Thread(target=server.serve_forever).start()
+        # The shutdown takes up to one poll interval.
+        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}).start()
         try:
             output_of(options.bin / "metricload", f"--url=http://127.0.0.1:{server.server_port}/", *arguments)
         finally:
@@ -71,13 +74,14 @@ def recent_dataset(items, age_days=0):
     return Dataset(items=items, end=end, seconds=SCRAPES * INTERVAL_SECONDS)
 
 
-def prepare(options, signal, dataset, size="large"):
+def prepare(options, signal, dataset, size="large", request_items=None):
+    """Encodes the requests of a signal. `request_items` overrides the number of items that `size` implies."""
     requests = metric_requests(options, dataset) if signal == "metrics" else dataset.requests(options, signal)
     items = [item for request in requests for item in protobuf.split(request, protobuf.ITEM_PATHS[signal])]
     # The generators group items by pod, as an SDK sends them. A Collector mixes the logs and spans of all pods.
     if size == "large" and signal in TIME_FIELDS:
         items.sort(key=functools.partial(time_unix_nano, signal))
-    step = REQUEST_ITEMS[size]
+    step = request_items or REQUEST_ITEMS[size]
     batches = (items[first : first + step] for first in range(0, len(items), step))
     bodies = [gzip.compress(protobuf.combine(batch), compresslevel=6) for batch in batches]
     return Workload(signal, dataset, len(items), bodies)
