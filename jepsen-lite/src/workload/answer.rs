@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::trace::v1::Span;
+use oteld_types::Window;
 use prost::Message;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
@@ -164,7 +165,7 @@ impl ItemCollector {
             let instance = series["metric"]["instance"].as_str()?;
             let labels = series["metric"].to_string();
             let mut before = 0.0;
-            for sample in self.without_start(instance, series["values"].as_array()?) {
+            for sample in self.without_starts(instance, series["values"].as_array()?) {
                 let value = sample[1].as_str()?.parse().ok()?;
                 let item = self.item_of_sample(instance, sample[0].as_f64()?, before, value);
                 before = value;
@@ -180,15 +181,26 @@ impl ItemCollector {
         Some(())
     }
 
-    /// Skips the zero at which the first interval of a delta series begins. It is within the range of a query only if earlier
-    /// points were not stored, which the checker establishes from the items.
-    fn without_start<'s>(&self, instance: &str, samples: &'s [Value]) -> &'s [Value] {
+    /// Skips the samples at which the first interval of a delta series begins, in the first shard and in that of a later layout.
+    /// They add nothing to the total. They are within the range of a query only if earlier points were not stored, which the
+    /// checker establishes from the items.
+    fn without_starts<'s>(&self, instance: &str, samples: &'s [Value]) -> Vec<&'s Value> {
         let slot = self.run.of_instance(self.tenant(), instance).map(|(_, slot)| SeriesSlot::of(slot));
         let is_delta = slot.is_some_and(|slot| slot != SeriesSlot::Gauge);
-        match samples {
-            [start, points @ ..] if is_delta && start[1] == "0" && !points.is_empty() => points,
-            _ => samples,
-        }
+        let window = |sample: &Value| {
+            sample[0].as_f64().map(|seconds| seconds as u64 / (Window::NANOS / 1_000_000_000))
+        };
+        let is_start = |index: usize| match (index.checked_sub(1), samples.get(index + 1)) {
+            (None, Some(_)) => samples[index][1] == "0",
+            (Some(previous), Some(next)) => {
+                samples[index][1] == samples[previous][1] && window(&samples[previous]) != window(next)
+            }
+            (_, None) => false,
+        };
+        (0..samples.len())
+            .filter(|index| !(is_delta && is_start(*index)))
+            .map(|index| &samples[index])
+            .collect()
     }
 
     fn item_of_sample(&self, instance: &str, seconds: f64, before: f64, value: f64) -> Option<Item> {
