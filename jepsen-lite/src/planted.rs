@@ -48,7 +48,7 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("unreferenced-objects-kept", "policies-while-uploads-fail"),
     ("rewrite-needs-the-reserve", "retention-frees-a-full-disk"),
     ("late-spans-not-counted", "derived-data-while-nodes-fail"),
-    ("selector-lost-in-retries", "derived-data-while-nodes-fail"),
+    ("selector-not-applied", "derived-data-while-nodes-fail"),
     ("retained-trace-not-copied", "derived-data-while-nodes-fail"),
     ("partial-result-recorded", "derived-data-while-shards-are-down"),
     ("failed-rule-query-counted-as-empty", "derived-data-while-shards-are-down"),

@@ -61,6 +61,9 @@ impl Restriction {
                 "this request cannot be restricted by a selector",
             ));
         }
+        if oteld_env::mutant("selector-not-applied") {
+            return leaf(context, request);
+        }
         let filter = Filter::compile(&self.policies, context.limits)?;
         let scan = RestrictedScan { inner: context.scan, filter: &filter };
         // The caches are derived from all rows, and must not learn of only some.

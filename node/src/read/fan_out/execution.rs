@@ -190,9 +190,6 @@ impl<'a> Execution<'a> {
         let Call { member, ref shards, .. } = *call;
         let FanOut { view, selector, .. } = self.fan_out;
         let name = view.name_of(member.replica);
-        if !self.request.restriction.is_empty() && oteld_env::mutant("selector-lost-in-retries") {
-            self.request.restriction.clear();
-        }
         match error {
             LeafError::Query(error) => return Err(error),
             LeafError::Refused(refusal) => match refusal.reason() {
