@@ -2,7 +2,7 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
-import { bundle, DIST } from "./bundle";
+import { bundle, DIST } from "./bundle.ts";
 
 const COMPRESSED_BYTES_MAX = 300_000;
 

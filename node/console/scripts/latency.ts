@@ -1,7 +1,7 @@
 // Measures how long each page takes to show its first useful content, relative to its slowest single request.
 // The server is at OTELD_URL, and RANGE is the time range. An argument selects views by regular expression.
 import { chromium, type Browser } from "@playwright/test";
-import config from "../playwright.config";
+import config from "../playwright.config.ts";
 
 const SERVER = process.env.OTELD_URL ?? "http://127.0.0.1:8081";
 const RANGE = process.env.RANGE ?? "12h";

@@ -5,7 +5,7 @@ import { createServer, request, type IncomingMessage, type Server, type ServerRe
 import { connect } from "node:net";
 import { extname, join } from "node:path";
 import { pipeline, type Duplex } from "node:stream";
-import { ROOT, type Bundle } from "./bundle";
+import { ROOT, type Bundle } from "./bundle.ts";
 
 export const POLICY = readFileSync(join(ROOT, "csp.txt"), "utf8").trim();
 
