@@ -7,7 +7,7 @@
 // request: JavaScript's clock has millisecond resolution, so these requests are byte-identical.
 'use strict';
 
-const { SeverityNumber } = require('@opentelemetry/api-logs');
+const { SeverityNumber } = require('@opentelemetry/api');
 const { resourceFromAttributes } = require('@opentelemetry/resources');
 const { BatchLogRecordProcessor, LoggerProvider, SimpleLogRecordProcessor } = require('@opentelemetry/sdk-logs');
 const { MeterProvider, PeriodicExportingMetricReader } = require('@opentelemetry/sdk-metrics');

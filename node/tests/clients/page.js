@@ -1,6 +1,6 @@
 // Exports a log record and a span with the OpenTelemetry JavaScript SDK to the endpoint in the `oteld` URL parameter,
 // then reports the export results to the page's origin.
-import { SeverityNumber } from '@opentelemetry/api-logs';
+import { SeverityNumber } from '@opentelemetry/api';
 import { OTLPLogExporter } from '@opentelemetry/exporter-logs-otlp-http';
 import { OTLPTraceExporter } from '@opentelemetry/exporter-trace-otlp-http';
 import { resourceFromAttributes } from '@opentelemetry/resources';

@@ -1,6 +1,6 @@
 module oteld.test/services
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.opentelemetry.io/contrib/bridges/otelslog v0.21.1
