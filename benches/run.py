@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Run a benchmark suite, and print its results as Markdown. Needs Linux and Python 3.11.
+"""Run a benchmark suite, and print its results as Markdown. Needs Linux and Python 3.15.
 
     cargo build --release && cargo build --release -p oteld-benches
     benches/run.py ingest

@@ -1,6 +1,6 @@
 # oteld and otelctl on Debian slim, running as an unprivileged user.
 #   docker build -f docker/Dockerfile -t oteld .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # The cache mounts keep dependencies between builds; the binaries are copied out because mounts are not layers.

@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   checks:
@@ -22,12 +22,18 @@ jobs:
           fetch-depth: 0 # .ci/faults rotates its sample by commit count
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       - uses: Swatinem/rust-cache@v2
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       # The runner is not root, so .ci/run can neither install packages nor refresh the lists that .ci/dashboards needs.
       - name: Install system packages
         run: |
           sudo apt-get update -q
-          sudo .ci/install build python javascript
+          sudo .ci/install build
       - run: .ci/run
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -10,7 +10,7 @@ permissions:
 
 env:
   # Must match the compiler in node/query/cost.txt, or instruction count regressions are ignored.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   long:
@@ -22,12 +22,22 @@ jobs:
           fetch-depth: 0 # the upgrade test builds the last release tag
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
-      # For .ci/stack. The runner has Maven and a JDK.
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      # For .ci/stack. The runner has Maven.
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: actions/setup-go@v6
         with:
           go-version-file: node/tests/stack/collector/go.mod
           cache-dependency-path: node/tests/stack/*/go.sum
-      - run: sudo apt-get update -q && sudo .ci/install build c++ python javascript browser valgrind
+      - run: sudo apt-get update -q && sudo .ci/install build c++ browser valgrind
       - run: .ci/long
 
   advisories:

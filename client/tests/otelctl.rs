@@ -356,7 +356,7 @@ async fn query_help_documents_time_formats() {
 async fn drain_is_followed_to_completion() {
     let left = Arc::new(AtomicU32::new(3));
     let nodes = move || {
-        let shards = left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).unwrap_or(0);
+        let shards = left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).unwrap_or(0);
         let node =
             NodeStatus { shards, shard_bytes: Some(1 << 20), ..node("storage-1", NodeState::Draining) };
         async move { Json(vec![node]) }

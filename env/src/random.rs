@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// A source of random numbers that all parts of a node share. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct Random(Arc<Mutex<StdRng>>);
 impl Random {
     /// Creates a generator seeded by the operating system.
     pub fn from_os() -> Self {
-        Random(Arc::new(Mutex::new(StdRng::from_os_rng())))
+        Random(Arc::new(Mutex::new(rand::make_rng())))
     }
 
     /// Creates a deterministic generator: the same seed yields the same sequence.

@@ -1,6 +1,6 @@
 //! The `oteld` binary.
 
-use tikv_jemalloc_ctl::{Access, AsName};
+use tikv_jemalloc_ctl::raw;
 
 /// The C library's allocator keeps what flushes and merges free, in each thread's arena: a store under load had six times
 /// as much resident after some minutes, and grew on. This one gives it back, also while nothing happens. It
@@ -25,7 +25,11 @@ fn main() -> std::process::ExitCode {
 }
 
 /// Must run before other threads create arenas.
+#[expect(unsafe_code, reason = "tikv-jemalloc-ctl has no safe function for these options")]
 fn set_dirty_decay(milliseconds: isize) -> tikv_jemalloc_ctl::Result<()> {
-    b"arenas.dirty_decay_ms\0".name().write(milliseconds)?;
-    b"arena.0.dirty_decay_ms\0".name().write(milliseconds)
+    // SAFETY: Both options have the type `ssize_t`, and jemalloc validates their values.
+    unsafe {
+        raw::write(b"arenas.dirty_decay_ms\0", milliseconds)?;
+        raw::write(b"arena.0.dirty_decay_ms\0", milliseconds)
+    }
 }

@@ -1,6 +1,8 @@
 //! Raft replication using openraft, with tonic for transport and sled for the log. No other module uses
 //! openraft or sled directly.
 
+#![expect(clippy::result_large_err, reason = "the traits of openraft prescribe the error types")]
+
 mod addresses;
 mod new_group;
 mod full_disk;

@@ -233,7 +233,7 @@ fn write_until_killed(dir: &Path) -> ! {
     if first == 1 {
         log.write(entries(0..1, 1)).expect("writes");
     }
-    for index in first.. {
+    for index in first..u64::MAX {
         let mut changes = entries(index..index + 1, 100 * (index as usize % 700));
         changes.push(Change::Set("vote", index.to_le_bytes().to_vec()));
         log.write(changes).expect("writes");

@@ -15,8 +15,8 @@ use jepsen_lite::sim::seed_line::SeedLine;
 use jepsen_lite::sim::trace::Trace;
 use jepsen_lite::sim::{KINDS, SimOptions, run_seed};
 use oteld_env::mutant;
-use rand_for_mad_turmoil::SeedableRng;
-use rand_for_mad_turmoil::rngs::StdRng;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tracing_subscriber::layer::SubscriberExt;
 
 /// Run one simulation seed and print the result as one line of JSON. Normally started by `jepsen-lite`.

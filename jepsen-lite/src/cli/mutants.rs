@@ -159,7 +159,7 @@ fn describe(tried: &MutantResult) -> String {
 
 fn table(tried: &[MutantResult]) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::ASCII_MARKDOWN).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::ASCII_MARKDOWN).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(["planted bug", "rule", "violates", "found with", "first seed", "also violated"]);
     for MutantResult { mutant, caught, also, seeds, .. } in tried {
         let found = format!("{} of {seeds} seeds", caught.len());

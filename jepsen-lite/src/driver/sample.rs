@@ -79,7 +79,7 @@ pub(super) async fn run(
 ) {
     let mut ticks = tokio::time::interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for round in 0.. {
+    for round in 0..usize::MAX {
         ticks.tick().await;
         let mut asked = JoinSet::new();
         for (index, running) in cluster.borrow().running().into_iter().enumerate() {

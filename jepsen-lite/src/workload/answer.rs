@@ -238,7 +238,7 @@ impl ItemCollector {
                     Some(Line::Item(item)) => {
                         let has = |(name, value): (&str, String)| stream["stream"][name] == value.as_str();
                         let is_whole = self.run.log_labels(item).into_iter().all(has);
-                        self.item(Some(item).filter(|_| is_whole), text.as_bytes(), &|| text.clone());
+                        self.item(is_whole.then_some(item), text.as_bytes(), &|| text.clone());
                     }
                     None => self.item(None, text.as_bytes(), &|| text.clone()),
                 }

@@ -152,7 +152,7 @@ impl Admission {
 
     /// Reserves `bytes` if total usage then stays within `most`. Returns whether it succeeded.
     fn try_reserve(&self, bytes: usize, most: usize) -> bool {
-        let taken = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+        let taken = self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             let fits = |used: &usize| *used <= most || oteld_env::mutant("admission-skipped");
             used.checked_add(bytes).filter(fits)
         });

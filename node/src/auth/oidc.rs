@@ -237,7 +237,7 @@ fn principal(config: &OidcConfig, claims: &Value) -> Principal {
     };
     let names = strings(claims, &config.tenant_claim).filter(|name| !name.is_empty());
     let tenants: BTreeSet<_> = names.filter_map(|name| parse_tenant(name).ok()).collect();
-    let tenants = Some(tenants).filter(|_| !scopes.contains(&Scope::Admin));
+    let tenants = (!scopes.contains(&Scope::Admin)).then_some(tenants);
     let selectors = Vec::from_iter(strings(claims, &config.selector_claim).map(str::to_owned));
     let is_unrestricted = config.selector_claim.is_empty()
         || selectors == [ALL_ROWS]

@@ -15,8 +15,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, Subcommand};
 use oteld_api::NODE_CERTIFICATE_NAME;
+use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
@@ -86,7 +86,7 @@ fn create_authority(dir: &Path) -> anyhow::Result<()> {
     if dir.join(CA_CERTIFICATE).exists() || dir.join(CA_KEY).exists() {
         bail!("{} already has a certificate authority; use `otelctl cert node`", dir.display());
     }
-    let mut random = StdRng::from_os_rng();
+    let mut random: StdRng = rand::make_rng();
     let key = new_key()?;
     // Clients find an issuer by its name, and trust two authorities during a rotation.
     let mut params =

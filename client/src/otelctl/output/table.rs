@@ -12,7 +12,7 @@ const CELL_CHARACTERS_MAX: usize = 100;
 /// Returns an empty table. `numbers` are the indexes of its right-aligned columns.
 pub(crate) fn table(header: &[&str], numbers: &[usize]) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(header);
+    table.load_style(presets::NOTHING).set_header(header);
     for (number, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
         if numbers.contains(&number) {

@@ -224,7 +224,7 @@ impl Breakdown {
             let texts = of_service.iter().map(|((_, text), size)| (&**text, *size));
             for (name, size) in cluster(texts, |sum: &mut Size, size| *sum += *size, budget)? {
                 let selector = format!("{} |> {}", service_selector(Signal::Logs, service), quoted(&name));
-                let selector = Some(selector).filter(|_| !name.is_empty());
+                let selector = (!name.is_empty()).then_some(selector);
                 budget.reserve(ENTRY_BYTES + 3 * (service.len() + name.len()))?;
                 let service = Some(service.clone());
                 consumers.patterns.push(Consumer { signal: Signal::Logs, name, service, size, selector });

@@ -79,7 +79,7 @@ impl IntoResponse for ProfileError {
 struct Profiler {
     env: Env,
     data_dir: PathBuf,
-    /// The path of jemalloc's dumps, in the form that its safe interface needs.
+    /// The path of jemalloc's dumps, terminated by a NUL byte.
     dump_path: OnceLock<&'static str>,
 }
 
@@ -156,10 +156,13 @@ async fn heap(State(profiler): State<Arc<Profiler>>) -> Result<Vec<u8>, ProfileE
 
 impl Profiler {
     #[allow(clippy::disallowed_methods, reason = "jemalloc writes to the real disk")]
+    #[expect(unsafe_code, reason = "tikv-jemalloc-ctl has no safe function for `prof.dump`")]
     fn dump_heap(&self) -> io::Result<String> {
         let path = self.data_dir.join("heap-profile");
         let terminated = self.dump_path.get_or_init(|| format!("{}\0", path.display()).leak());
-        raw::write_str(b"prof.dump\0", terminated.as_bytes()).map_err(|error| {
+        // SAFETY: `prof.dump` takes a pointer to a NUL-terminated string, which it only reads.
+        let written = unsafe { raw::write_str(b"prof.dump\0", terminated.as_bytes()) };
+        written.map_err(|error| {
             io::Error::other(format!("jemalloc's profiler is off, or cannot write: {error}"))
         })?;
         let dump = std::fs::read_to_string(&path);

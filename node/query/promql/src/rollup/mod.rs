@@ -199,7 +199,8 @@ impl OmittedSamples {
 
     /// Inverse of [`OmittedSamples::pack`].
     pub(super) fn unpack(bytes: &[u8]) -> impl Iterator<Item = Self> {
-        bytes.chunks_exact(Self::PACKED_BYTES).map(|mut bytes| OmittedSamples {
+        let (records, _) = bytes.as_chunks::<{ Self::PACKED_BYTES }>();
+        records.iter().map(|record| &record[..]).map(|mut bytes| OmittedSamples {
             before_ms: bytes.get_i64_le(),
             count: bytes.get_u32_le(),
             hidden_changes: bytes.get_u32_le(),
