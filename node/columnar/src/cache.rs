@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::hash::Hash;
+use std::hash::{BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -17,7 +17,8 @@ impl<K, V> Weighter<K, (V, u64)> for StoredWeight {
     }
 }
 
-type Entries<K, V> = unsync::Cache<K, (Arc<V>, u64), StoredWeight>;
+/// The hasher has a fixed seed, because the cache remembers evicted keys by parts of their hashes.
+type Entries<K, V> = unsync::Cache<K, (Arc<V>, u64), StoredWeight, BuildHasherDefault<DefaultHasher>>;
 
 /// A thread-safe map that evicts entries to stay within its capacity. Evictions depend only on the sequence of calls,
 /// not on a clock or hash seed, so simulations stay deterministic.
@@ -26,7 +27,8 @@ pub struct ByteCache<K, V>(Mutex<Entries<K, V>>);
 impl<K: Eq + Hash, V> ByteCache<K, V> {
     /// Creates an empty cache with a capacity of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Self {
-        ByteCache(Mutex::new(Entries::with_weighter(bytes_max, StoredWeight)))
+        let lifecycle = unsync::DefaultLifecycle::default();
+        ByteCache(Mutex::new(Entries::with(bytes_max, StoredWeight, BuildHasherDefault::new(), lifecycle)))
     }
 
     /// Changes the capacity, and evicts entries if it shrinks.
@@ -92,6 +94,6 @@ mod tests {
             (0..5000).map(access).collect::<Vec<_>>()
         };
         assert!(hits().contains(&true));
-        assert_eq!(hits(), hits());
+        assert!(hits() == hits(), "equal calls had different hits");
     }
 }
