@@ -80,12 +80,20 @@ impl Episode {
         *known = delivery.max(*known);
     }
 
+    /// The later end wins. A front that missed a resolution counts the next outage as part of the same episode, so a
+    /// destination that has heard only the earlier end must hear the later one too.
     fn merge(&mut self, other: &Episode) {
+        if self.ended_at_ms < other.ended_at_ms {
+            self.deliveries.values_mut().for_each(|delivery| delivery.stage = Stage::Firing);
+        }
+        for (&destination, &Delivery { at_ms, stage }) in &other.deliveries {
+            let stage = if other.ended_at_ms < self.ended_at_ms { Stage::Firing } else { stage };
+            self.record(destination, Delivery { at_ms, stage });
+        }
         if (other.ended_at_ms, &other.annotations) > (self.ended_at_ms, &self.annotations) {
             self.ended_at_ms = other.ended_at_ms;
             self.annotations = other.annotations.clone();
         }
-        other.deliveries.iter().for_each(|(destination, delivery)| self.record(*destination, *delivery));
     }
 }
 
