@@ -8,6 +8,9 @@ on:
 permissions:
   contents: read
 
+env:
+  RUSTUP_TOOLCHAIN: 1.100.1
+
 defaults:
   run:
     shell: bash # enables pipefail
@@ -23,16 +26,22 @@ jobs:
           - { runner: ubuntu-24.04, arch: amd64, target: x86_64-unknown-linux-gnu }
           - { runner: ubuntu-24.04-arm, arch: arm64, target: aarch64-unknown-linux-gnu }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - name: Check the tag against the version and changelog
         run: .ci/release notes "$GITHUB_REF_NAME"
-      - run: docker build -f docker/Dockerfile -t oteld:${{ matrix.arch }} .
-      - name: Package the image and its binaries
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Build the archive, and try it
         run: |
-          docker cp "$(docker create oteld:${{ matrix.arch }}):/usr/local/bin" binaries
+          .ci/release build binaries
           .ci/release package ${{ matrix.target }} binaries dist
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+          .ci/release try dist/oteld-*.tar.gz
+      - name: Build the image
+        run: |
+          docker build -f docker/Dockerfile -t oteld:${{ matrix.arch }} .
           docker save oteld:${{ matrix.arch }} | gzip >dist/image-${{ matrix.arch }}.tar.gz
       - uses: actions/upload-artifact@v4
         with:
