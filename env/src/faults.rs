@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::On;
 
 /// Fault injection configuration, read from the JSON file given with `--faults`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultsFile {
     /// Random seed that selects which unsynced writes and directory changes survive a simulated power loss.
@@ -43,6 +43,13 @@ pub struct FaultsFile {
     /// Connection redirects: maps an advertised `host:port` to the address to dial instead.
     #[serde(default)]
     pub dial: BTreeMap<String, String>,
+    /// Delay added to each request to the object store. Omitted if 0, because version 0.1.0 rejects it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub object_store_latency_ms: u64,
+}
+
+fn is_zero(value: &u64) -> bool {
+    *value == 0
 }
 
 /// A fault injection command, sent to the control socket as one line of JSON.

@@ -118,13 +118,15 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("cannot start the runtime: {error}")),
     };
-    let objects = ObjectStores::Cached(open_cache);
     let outcome = runtime.block_on(async {
         let signals = Signals::listen().map_err(|error| anyhow!("cannot listen for signals: {error}"))?;
         match cli.command {
-            Command::Dev(options) => Ok(dev::run(Env { objects, ..Env::real() }, options, signals).await?),
+            Command::Dev(options) => {
+                let objects = ObjectStores::Cached { open_cache, latency: Duration::ZERO };
+                Ok(dev::run(Env { objects, ..Env::real() }, options, signals).await?)
+            }
             Command::Run(options) if options.check => check_config(&Env::real(), options),
-            Command::Run(options) => run(options, objects, signals).await,
+            Command::Run(options) => run(options, open_cache, signals).await,
             Command::Health(options) => check_health(&options, signals).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
                 let text = inspect::describe(&Env::real(), file)?;
@@ -185,8 +187,10 @@ fn check_config(env: &Env, options: RunOptions) -> anyhow::Result<()> {
     Ok(writeln!(std::io::stdout(), "the configuration of {} is valid", config.node.name)?)
 }
 
-async fn run(options: RunOptions, objects: ObjectStores, mut signals: Signals) -> anyhow::Result<()> {
+async fn run(options: RunOptions, open_cache: OpenBlockCache, mut signals: Signals) -> anyhow::Result<()> {
     let faults = options.faults.as_deref().map(Faults::from_file).transpose()?;
+    let latency = faults.as_ref().map_or(Duration::ZERO, Faults::object_store_latency);
+    let objects = ObjectStores::Cached { open_cache, latency };
     let env = Env { objects, ..faults.as_ref().map_or_else(Env::real, Faults::env) };
     let mut config = load_config(&env, options)?;
     let telemetry = telemetry::start(&env, &config, &config.node.name, "info")?;

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use object_store::buffered::BufWriter;
+use object_store::chunked::ChunkedStore;
 use object_store::path::Path;
+use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
@@ -99,6 +101,23 @@ impl Bucket {
             outage: Arc::default(),
             errors: Arc::default(),
         })
+    }
+
+    /// Delays every request by `latency`.
+    pub(super) fn with_latency(self, latency: Duration) -> Bucket {
+        if latency.is_zero() {
+            return self;
+        }
+        let config = ThrottleConfig {
+            wait_get_per_call: latency,
+            wait_put_per_call: latency,
+            wait_list_per_call: latency,
+            wait_delete_per_call: latency,
+            ..ThrottleConfig::default()
+        };
+        // The throttle supports only responses that are streams.
+        let streaming = ChunkedStore::new(self.store, PART_BYTES);
+        Bucket { store: Arc::new(ThrottledStore::new(streaming, config)), ..self }
     }
 
     /// Returns a function that counts a failed request and converts its error.
@@ -399,6 +418,21 @@ mod tests {
             into.fill(byte);
             Ok(())
         })
+    }
+
+    #[test]
+    fn a_delayed_directory_store_returns_the_same_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let latency = Duration::from_millis(30);
+        let bucket = directory_store(&dir).with_latency(latency);
+        let object = Object { name: "a/1.seg".to_owned(), bytes: PART_BYTES as u64 + 1 };
+        put_filled(&bucket, &object, 7).unwrap();
+        let started = Instant::now();
+        let mut last = [0; 2];
+        bucket.read_uncached(&object, object.bytes - 2, &mut last).unwrap();
+        assert!(started.elapsed() >= latency);
+        assert_eq!(last, [7, 7]);
+        assert_eq!(bucket.list("a").unwrap(), [object]);
     }
 
     #[test]

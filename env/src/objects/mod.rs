@@ -13,6 +13,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -93,8 +94,12 @@ pub enum ObjectStores {
     /// Real object stores, read without a cache.
     #[default]
     Uncached,
-    /// Real object stores, read through a block cache. Holds the function that opens the cache.
-    Cached(OpenBlockCache),
+    /// Real object stores, read through a block cache.
+    Cached {
+        open_cache: OpenBlockCache,
+        /// Delay that a test adds to each request.
+        latency: Duration,
+    },
     /// One in-memory store, whatever the URL.
     Simulated(SimObjects),
 }
@@ -107,7 +112,9 @@ impl ObjectStores {
     pub fn open(&self, url: &str, cache: &BlockCacheOptions) -> io::Result<Arc<dyn Objects>> {
         Ok(match self {
             ObjectStores::Uncached => Arc::new(Bucket::open(url, cache, None)?),
-            ObjectStores::Cached(open_cache) => Arc::new(Bucket::open(url, cache, Some(*open_cache))?),
+            ObjectStores::Cached { open_cache, latency } => {
+                Arc::new(Bucket::open(url, cache, Some(*open_cache))?.with_latency(*latency))
+            }
             ObjectStores::Simulated(objects) => Arc::new(objects.clone()),
         })
     }

@@ -3,6 +3,7 @@
 mod run;
 mod progress;
 mod guard;
+mod proxy;
 mod sim;
 mod replay;
 mod scenarios;
@@ -42,6 +43,8 @@ enum Cmd {
     Run(run::RunOptions),
     /// Run five nodes with all features for hours, and check that nothing is lost or leaks
     Soak(run::SoakOptions),
+    /// Connect the nodes of a benchmark through a slow network
+    Proxy(proxy::ProxyOptions),
     /// Execute a program that is killed when the run ends
     #[command(name = jepsen_lite::local::process::GUARD, hide = true)]
     Guard(guard::GuardOptions),
@@ -69,6 +72,7 @@ pub(crate) fn main() -> ExitCode {
     let outcome = match cli.command {
         Cmd::Run(options) => run::run(&options),
         Cmd::Soak(options) => run::soak(&options),
+        Cmd::Proxy(options) => proxy::proxy(&options),
         Cmd::Guard(options) => guard::guard(&options),
         Cmd::Sim(options) => sim::sim(&options),
         Cmd::Replay(options) => replay::replay(&options),

@@ -16,6 +16,7 @@ use oteld_env::faults::FaultsFile;
 use tokio::time::Instant;
 
 use super::mesh::Mesh;
+use super::network::Network;
 use super::node::Node;
 use super::process::Launch;
 use super::process_control::ProcessControl;
@@ -35,7 +36,10 @@ pub struct Options {
     /// Existing directory for the data, logs and settings of all nodes.
     pub dir: PathBuf,
     pub oteld: PathBuf,
+    /// An older `oteld`, which each node runs until its first restart.
+    pub upgrade_from: Option<PathBuf>,
     pub topology: Topology,
+    pub network: Network,
     pub replication_factor: u32,
     pub shards: u32,
     /// Total write rate of the workload.
@@ -85,7 +89,7 @@ impl Cluster {
             addresses.insert(name.clone(), four.with_context(failed)?);
         }
         let node_addresses = addresses.iter().map(|(name, four)| (name.clone(), four[0])).collect();
-        let mesh = Mesh::start(ip, node_addresses).with_context(failed)?;
+        let mesh = Mesh::start(ip, node_addresses, options.network).with_context(failed)?;
         // Unix socket paths must be short. A run has a second cluster for its restore.
         let sockets = std::env::temp_dir().join(format!("jepsen-lite-{}-{}", std::process::id(), names[0]));
         std::fs::create_dir_all(&sockets).with_context(failed)?;
@@ -104,7 +108,7 @@ impl Cluster {
                 seed,
                 control: Some(control.clone()),
                 power_loss: options.power_loss,
-                dial: mesh.detours(name),
+                ..mesh.faults_file(name)
             };
             let file = serde_json::to_vec_pretty(&file).with_context(failed)?;
             std::fs::write(&faults, file).with_context(failed)?;
@@ -112,7 +116,9 @@ impl Cluster {
             let log = options.dir.join(format!("{name}.log"));
             let launch = Launch { program: options.oteld.clone(), arguments, log, guarded: options.guarded };
             let is_storage = options.topology.storage.contains(name);
-            nodes.insert(name.clone(), Node::new(name, own, control, data, is_storage, launch));
+            let mut node = Node::new(name, own, control, data, is_storage, launch);
+            node.first_program.clone_from(&options.upgrade_from);
+            nodes.insert(name.clone(), node);
         }
         Ok(Cluster { nodes, mesh, access: options.access.clone(), sockets })
     }
@@ -209,6 +215,7 @@ fn arguments(
     let all = driver::settings(options.items_per_second)
         .into_iter()
         .chain(own_settings)
+        .chain(options.network.zone(name).map(|zone| ("node.zone", zone.name().to_owned())))
         .chain(options.settings.clone());
     let mut arguments = vec!["run".to_owned(), "--faults".to_owned(), faults.display().to_string()];
     for (key, value) in all {
@@ -227,7 +234,9 @@ mod tests {
         let options = Options {
             dir: dir.path().to_owned(),
             oteld: "/bin/true".into(),
+            upgrade_from: None,
             topology: Topology::new(3, 1, 1),
+            network: Network::Zones,
             replication_factor: 3,
             shards: 16,
             seed: 7,
@@ -245,7 +254,7 @@ mod tests {
         addresses.sort();
         addresses.dedup();
         assert_eq!(addresses.len(), 15);
-        let detours = cluster.mesh.detours("front-1");
+        let detours = cluster.mesh.faults_file("front-1").dial;
         assert_eq!(detours.len(), 4);
         for name in ["storage-1", "storage-2", "storage-3", "meta-1"] {
             let own = &cluster.nodes[name].addresses.node;
@@ -256,5 +265,6 @@ mod tests {
         assert_eq!(file["dial"].as_object().unwrap().len(), 4);
         let arguments = cluster.nodes["meta-1"].launch.arguments.join(" ");
         assert!(arguments.contains("node.roles=meta ") && arguments.contains("meta.members=meta-1="));
+        assert!(cluster.nodes["storage-3"].launch.arguments.contains(&"node.zone=c".to_owned()));
     }
 }

@@ -6,6 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::watch;
 
+use super::network::Route;
+
 /// The faults applied to a link's traffic. The default forwards everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
@@ -79,6 +81,7 @@ impl Counts {
 /// A link's rules and counters, shared between the nemesis and the proxy thread.
 #[derive(Debug, Default)]
 pub(super) struct LinkState {
+    pub(super) route: Route,
     /// Active rules by fault id. Faults may overlap.
     imposed: Mutex<BTreeMap<u32, Rule>>,
     rule: watch::Sender<Rule>,
@@ -89,6 +92,10 @@ pub(super) struct LinkState {
 }
 
 impl LinkState {
+    pub(super) fn new(route: Route) -> Self {
+        LinkState { route, ..LinkState::default() }
+    }
+
     /// Sets a fault's rule, or removes it if `rule` is `None`.
     pub(super) fn impose(&self, fault: u32, rule: Option<Rule>) {
         let mut imposed = self.imposed.lock().unwrap_or_else(PoisonError::into_inner);

@@ -8,15 +8,19 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
+use oteld_env::faults::FaultsFile;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::link::{Counts, LinkState, Rule};
+use super::network::{Network, Zone};
 use super::proxy::{Path, serve};
 use crate::nemesis::fault::Link;
 
 /// The fault-injecting TCP proxies between all pairs of nodes. Dropping the mesh closes every connection.
 pub struct Mesh {
+    network: Network,
     links: BTreeMap<Link, Arc<LinkState>>,
     /// For each link, the proxy address that the source node dials instead of the destination.
     proxies: BTreeMap<Link, SocketAddr>,
@@ -30,11 +34,10 @@ impl Mesh {
     ///
     /// # Errors
     /// Fails if a port cannot be bound or the thread cannot start.
-    pub fn start(ip: IpAddr, nodes: BTreeMap<String, SocketAddr>) -> io::Result<Mesh> {
+    pub fn start(ip: IpAddr, nodes: BTreeMap<String, SocketAddr>, network: Network) -> io::Result<Mesh> {
         let pairs = nodes.keys().flat_map(|from| nodes.keys().map(move |to| (from.clone(), to.clone())));
         let pairs: Vec<Link> = pairs.filter(|(from, to)| from != to).collect();
-        let links: BTreeMap<Link, Arc<LinkState>> =
-            pairs.iter().map(|link| (link.clone(), Arc::default())).collect();
+        let links = connect(&pairs, network);
         let mut proxies = Vec::new();
         let mut addresses = BTreeMap::new();
         for link in &pairs {
@@ -66,13 +69,17 @@ impl Mesh {
             });
         })?;
         begun.recv().map_err(io::Error::other)??;
-        Ok(Mesh { links, proxies: addresses, nodes, stop: Some(stop), thread: Some(thread) })
+        Ok(Mesh { network, links, proxies: addresses, nodes, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Maps each peer's real address to the proxy address that node `from` must dial.
-    pub fn detours(&self, from: &str) -> BTreeMap<String, String> {
+    /// Returns the fault configuration that makes node `from` dial the proxies instead of its peers.
+    pub fn faults_file(&self, from: &str) -> FaultsFile {
         let of_node = self.proxies.iter().filter(|((source, _), _)| source == from);
-        of_node.map(|((_, to), proxy)| (self.nodes[to].to_string(), proxy.to_string())).collect()
+        FaultsFile {
+            dial: of_node.map(|((_, to), proxy)| (self.nodes[to].to_string(), proxy.to_string())).collect(),
+            object_store_latency_ms: self.network.bucket_latency_ms(),
+            ..FaultsFile::default()
+        }
     }
 
     /// Applies a fault's rule to `links`, in addition to the rules of other faults.
@@ -92,6 +99,26 @@ impl Mesh {
         let states = links.iter().filter_map(|link| self.links.get(link));
         states.map(|state| state.counts()).fold(Counts::default(), |sum, counts| sum + counts)
     }
+
+    /// Returns the TCP payload that has been forwarded from one zone to another.
+    pub fn bytes_between_zones(&self) -> u64 {
+        let crossing = self.links.iter().filter(|((from, to), _)| Zone::of(from) != Zone::of(to));
+        crossing.map(|(_, state)| state.counts().passed).sum()
+    }
+}
+
+/// Creates the state of each link. All links from one zone to another share a route.
+fn connect(links: &[Link], network: Network) -> BTreeMap<Link, Arc<LinkState>> {
+    let start = Instant::now();
+    let mut routes = BTreeMap::new();
+    let mut states = BTreeMap::new();
+    for link in links {
+        let from = Zone::of(&link.0);
+        let to = Zone::of(&link.1);
+        let route = routes.entry((from, to)).or_insert_with(|| network.route(from, to, start));
+        states.insert(link.clone(), Arc::new(LinkState::new(route.clone())));
+    }
+    states
 }
 
 impl Drop for Mesh {
@@ -111,7 +138,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::Instant;
 
-    use super::{BTreeMap, Counts, Link, Mesh, Rule, SocketAddr, io};
+    use super::{BTreeMap, Counts, Link, Mesh, Network, Rule, SocketAddr, io};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -127,8 +154,8 @@ mod tests {
         let b = listener.local_addr().unwrap();
         let a = "127.0.0.1:1".parse::<SocketAddr>().unwrap();
         let nodes = BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]);
-        let mesh = Mesh::start("127.0.0.1".parse().unwrap(), nodes).unwrap();
-        let proxy = mesh.detours("a")[&b.to_string()].clone();
+        let mesh = Mesh::start("127.0.0.1".parse().unwrap(), nodes, Network::Loopback).unwrap();
+        let proxy = mesh.faults_file("a").dial[&b.to_string()].clone();
         Pair { mesh, listener, proxy }
     }
 
@@ -240,6 +267,28 @@ mod tests {
         assert_eq!(read(&mut far, 200).await, [7; 200]);
         assert!(started.elapsed() >= Duration::from_millis(100));
         pair.counted("a", "b", |counts| counts.delayed == 204).await;
+    }
+
+    #[tokio::test]
+    async fn network_delays_bytes_without_counting_them_as_a_fault() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let distant = listener.local_addr().unwrap();
+        let near = "127.0.0.1:1".parse().unwrap();
+        let nodes = BTreeMap::from([("node-1".to_owned(), near), ("node-3".to_owned(), distant)]);
+        let mesh = Mesh::start(distant.ip(), nodes, Network::Distant).unwrap();
+        let proxy = mesh.faults_file("node-1").dial[&distant.to_string()].clone();
+        let pair = Pair { mesh, listener, proxy };
+        let (mut near, mut far) = pair.connect().await;
+
+        let started = Instant::now();
+        near.write_all(b"ping").await.unwrap();
+        assert_eq!(read(&mut far, 4).await, b"ping");
+        far.write_all(b"pong!").await.unwrap();
+        assert_eq!(read(&mut near, 5).await, b"pong!");
+        assert!(started.elapsed() >= Duration::from_millis(40));
+        pair.counted("node-1", "node-3", |counts| counts == Counts { passed: 4, ..Counts::default() }).await;
+        pair.counted("node-3", "node-1", |counts| counts == Counts { passed: 5, ..Counts::default() }).await;
+        assert_eq!(pair.mesh.bytes_between_zones(), 9);
     }
 
     #[tokio::test]

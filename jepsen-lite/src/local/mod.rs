@@ -1,6 +1,7 @@
 //! The local test driver: runs real `oteld` processes on loopback, connected through one TCP proxy per
 //! directed link. Injects faults into the processes and the proxies.
 
+pub mod network;
 pub mod link;
 mod proxy;
 pub mod mesh;

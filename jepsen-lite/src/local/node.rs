@@ -27,6 +27,8 @@ pub struct Node {
     /// Whether the node has the storage role.
     pub is_storage: bool,
     pub(super) launch: Launch,
+    /// Replaces the program of `launch` for the first start.
+    pub(super) first_program: Option<PathBuf>,
     process: Option<Process>,
     /// Number of times the node has been started.
     pub boot: u32,
@@ -43,7 +45,18 @@ impl Node {
         launch: Launch,
     ) -> Self {
         let name = name.to_owned();
-        Node { name, addresses, control, data, is_storage, launch, process: None, boot: 0, paused: false }
+        Node {
+            name,
+            addresses,
+            control,
+            data,
+            is_storage,
+            launch,
+            first_program: None,
+            process: None,
+            boot: 0,
+            paused: false,
+        }
     }
 
     /// Starts the node's process unless it already has one.
@@ -54,9 +67,13 @@ impl Node {
         if self.process.is_some() {
             return Ok(());
         }
-        let process = Process::start(&self.launch);
+        let mut launch = self.launch.clone();
+        if let Some(program) = self.first_program.take() {
+            launch.program = program;
+        }
+        let process = Process::start(&launch);
         let process = process
-            .with_context(|| format!("cannot start {} for {}", self.launch.program.display(), self.name))?;
+            .with_context(|| format!("cannot start {} for {}", launch.program.display(), self.name))?;
         self.process = Some(process);
         self.boot += 1;
         self.paused = false;

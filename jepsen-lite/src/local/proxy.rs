@@ -1,4 +1,4 @@
-//! TCP proxy that applies each link's fault rule to the bytes flowing in that direction.
+//! TCP proxy that applies each link's route and fault rule to the bytes flowing in that direction.
 //!
 //! On a connection from A to B, A's bytes use link A to B and B's bytes use link B to A. The kernel accepts
 //! connections before the proxy sees them, so a partitioned connection stays open but silent, and a refused
@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::link::{LinkState, Rule};
+use super::network::{Route, Transit, sleep_exactly_until};
 
 /// Lifetime of a connection on a link with the `reset` rule.
 pub(super) const RESET_AFTER: Duration = Duration::from_millis(300);
@@ -128,7 +129,8 @@ fn reset(stream: &TcpStream) {
 
 struct Chunk {
     bytes: Bytes,
-    read: Instant,
+    /// When the chunk reaches the other end if no fault delays it.
+    arrival: Instant,
     /// Whether this chunk has been added to the link's delayed-bytes counter. A buffered chunk is added
     /// before delivery, because the counter is read as soon as the fault ends.
     is_counted: bool,
@@ -138,19 +140,29 @@ struct Chunk {
 async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, link: &LinkState, begun: Instant) -> Result<(), Broken> {
     let (send, receive) = mpsc::channel(CHUNKS_MAX);
     let writer = Writer { to, link, rules: link.rules(), begun, swallowed: 0, held_until: None };
-    tokio::try_join!(read(from, send), writer.run(receive))?;
+    tokio::try_join!(read(from, &link.route, send), writer.run(receive))?;
     Ok(())
 }
 
 /// Reads chunks from the socket into `send` until EOF. A read error goes through the same queue as data, so
 /// that the other endpoint does not learn of it during a partition.
-async fn read(mut from: ReadHalf<'_>, send: mpsc::Sender<Result<Chunk, Broken>>) -> Result<(), Broken> {
+async fn read(
+    mut from: ReadHalf<'_>,
+    route: &Route,
+    send: mpsc::Sender<Result<Chunk, Broken>>,
+) -> Result<(), Broken> {
     let mut buffer = BytesMut::new();
+    let mut last_departure = Instant::now();
     loop {
+        sleep_exactly_until(last_departure).await?;
         buffer.reserve(CHUNK_BYTES);
         let chunk = match from.read_buf(&mut buffer).await {
             Ok(0) => return Ok(()),
-            Ok(_) => Ok(Chunk { bytes: buffer.split().freeze(), read: Instant::now(), is_counted: false }),
+            Ok(bytes) => {
+                let Transit { departure, arrival } = route.send(bytes, Instant::now());
+                last_departure = departure;
+                Ok(Chunk { bytes: buffer.split().freeze(), arrival, is_counted: false })
+            }
             Err(_) => Err(Broken),
         };
         let failed = chunk.is_err();
@@ -234,10 +246,10 @@ impl Writer<'_> {
     /// Writes a chunk to the socket with the delay and rate limit of `rule`. If the link's rule changes
     /// meanwhile, pushes the unsent bytes onto the queue `back`.
     async fn deliver(&mut self, chunk: Chunk, rule: Rule, back: &mut VecDeque<Chunk>) -> Result<(), Broken> {
-        let due = chunk.read + Duration::from_millis(rule.delay_ms);
+        let due = chunk.arrival + Duration::from_millis(rule.delay_ms);
         if Instant::now() < due {
             tokio::select! {
-                () = sleep_until(due) => {}
+                slept = sleep_exactly_until(due) => slept?,
                 changed = self.rules.changed() => {
                     changed.map_err(|_| Broken)?;
                     back.push_front(chunk);
@@ -247,7 +259,7 @@ impl Writer<'_> {
         }
         let is_late = rule.delay_ms > 0
             || rule.bytes_per_second.is_some()
-            || self.held_until.is_some_and(|until| chunk.read < until);
+            || self.held_until.is_some_and(|until| chunk.arrival < until);
         let late = is_late && !chunk.is_counted;
         let mut bytes = chunk.bytes.clone();
         while !bytes.is_empty() {

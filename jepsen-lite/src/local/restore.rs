@@ -9,6 +9,7 @@ use oteld_api::admin::{COMPARE_PATH, ShardComparison};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Options};
+use super::network::Network;
 use super::process::{Launch, Process};
 use crate::clients::Access;
 use crate::driver::Cluster as _;
@@ -67,6 +68,8 @@ pub(super) async fn check(options: &Options, source: &str) -> Result<u64, Restor
     let node = vec![NODE.to_owned()];
     let mut cluster = Cluster::prepare(&Options {
         topology: Topology { storage: node.clone(), meta: node.clone(), fronts: node },
+        network: Network::Loopback,
+        upgrade_from: None,
         replication_factor: 1,
         shards: if options.shards == 8 { 4 } else { 8 },
         power_loss: false,

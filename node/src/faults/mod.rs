@@ -6,6 +6,7 @@ mod control;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oteld_env::disk::Disk;
 use oteld_env::faults::FaultsFile;
@@ -63,6 +64,11 @@ impl Faults {
             net: Net::Redirected(self.detours),
             ..Env::real()
         }
+    }
+
+    /// Returns the delay to add to each request to the object store.
+    pub fn object_store_latency(&self) -> Duration {
+        Duration::from_millis(self.file.object_store_latency_ms)
     }
 
     /// Logs that fault injection is enabled and starts serving the control socket, if one is configured.

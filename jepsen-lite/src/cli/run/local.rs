@@ -24,17 +24,28 @@ pub(super) fn prepare(options: &RunOptions, dir: &Path) -> Result<Prepared> {
     let meta = local.meta.unwrap_or(3);
     let fronts = local.fronts.unwrap_or(2);
     let shards = options.shards.unwrap_or(32);
+    let network = local.network.unwrap_or_default();
     let topology = Topology::new(nodes, meta, fronts);
     let kinds = kinds(&options.faults, &topology, options.rf, possible)?;
-    let (oteld, tested) = find_oteld(local.oteld.as_deref())?;
-    let command = format!(
-        "jepsen-lite run --driver local --nodes {nodes} --meta {meta} --fronts {fronts} --shards {shards}{}",
+    let (oteld, mut tested) = find_oteld(local.oteld.as_deref())?;
+    let mut command = format!(
+        "jepsen-lite run --driver local --nodes {nodes} --meta {meta} --fronts {fronts} --shards {shards} \
+         --network {network}{}",
         oteld_argument(local.oteld.as_deref())
     );
+    let mut upgrade_from = None;
+    if let Some(given) = &local.upgrade_from {
+        let (older, older_tested) = find_oteld(Some(given))?;
+        tested = format!("{older_tested}, upgraded to {tested}");
+        command += &format!(" --upgrade-from {}", given.display());
+        upgrade_from = Some(older);
+    }
     let cluster = cluster::Options {
         dir: dir.to_owned(),
         oteld,
+        upgrade_from,
         topology: topology.clone(),
+        network,
         replication_factor: options.rf,
         shards,
         seed: options.seed,

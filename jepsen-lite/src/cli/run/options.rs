@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
+use jepsen_lite::local::network::Network;
 use jepsen_lite::nemesis::fault::FaultKind;
 
 const EXAMPLES: &str = "Examples:
   jepsen-lite run --time 60s --rate 1k                     every kind of fault, five storage nodes
   jepsen-lite run --nodes 3 --meta 0 --faults kill,power   three nodes with the storage and meta roles
+  jepsen-lite run --network distant                        one replica of each shard is 40 ms away
   jepsen-lite run --nodes 5 --rf 3 --time 10m --faults kill,power,pause,partition,disk,clock --rate 20k --seed 7
   jepsen-lite run --driver compose --time 5m --faults kill,pause,partition --rate 1k --seed 7
                                                            the containers of cluster.yml, in a separate project
@@ -72,9 +74,15 @@ pub(super) struct LocalOptions {
     /// Start this many front nodes [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(super) fronts: Option<u32>,
+    /// Connect the nodes through this network [default: loopback]
+    #[arg(long, value_enum)]
+    pub(super) network: Option<Network>,
     /// Test this oteld binary [default: next to jepsen-lite]
     #[arg(long)]
     pub(super) oteld: Option<PathBuf>,
+    /// Start all nodes with this older oteld binary; a node is upgraded when a fault restarts it
+    #[arg(long, value_name = "OTELD")]
+    pub(super) upgrade_from: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -99,13 +107,15 @@ impl RunOptions {
     /// # Errors
     /// Fails if an option belongs to the other driver or the shard count is not a power of two.
     pub(super) fn check(&self) -> Result<()> {
-        let LocalOptions { nodes, meta, fronts, oteld } = &self.local;
+        let LocalOptions { nodes, meta, fronts, network, oteld, upgrade_from } = &self.local;
         let ComposeOptions { compose_file, project, keep } = &self.compose;
         let of_local = [
             ("--nodes", nodes.is_some(), "the Compose file defines the nodes"),
             ("--meta", meta.is_some(), "the Compose file defines the nodes"),
             ("--fronts", fronts.is_some(), "the Compose file defines the nodes"),
+            ("--network", network.is_some(), "containers have no proxies between them"),
             ("--oteld", oteld.is_some(), "set OTELD_IMAGE to the Docker image to test instead"),
+            ("--upgrade-from", upgrade_from.is_some(), "all containers run one image"),
         ];
         let of_compose = [
             ("--compose-file", !compose_file.is_empty(), "it runs processes, not containers"),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Args;
 use jepsen_lite::clients::{DerivedData, Plan};
+use jepsen_lite::local::network::Network;
 use jepsen_lite::local::{cluster, secrets};
 use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::schedule::sparse_schedule;
@@ -64,6 +65,9 @@ pub(crate) struct SoakOptions {
     /// Seed the fault schedule and the workload
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Connect the nodes through this network; in all but loopback, a request to the bucket takes 30 ms
+    #[arg(long, value_enum, default_value_t)]
+    network: Network,
     /// Write the history, logs and node data to this new or empty directory [default: jepsen-lite-SEED-PID]
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -77,7 +81,7 @@ pub(crate) struct SoakOptions {
 /// # Errors
 /// Fails if the options are invalid or the run cannot produce a verdict.
 pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode> {
-    let &SoakOptions { time, rate, seed, .. } = options;
+    let &SoakOptions { time, rate, seed, network, .. } = options;
     if time > TIME_MAX {
         bail!("--time must be at most 20h");
     }
@@ -95,7 +99,9 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode> {
     let cluster = cluster::Options {
         dir: dir.clone(),
         oteld,
+        upgrade_from: None,
         topology: topology.clone(),
+        network,
         replication_factor: REPLICATION_FACTOR,
         shards: 16,
         items_per_second: rate,
@@ -119,7 +125,7 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode> {
             kinds: FAULTS.into(),
             target: Target::Local(cluster),
         },
-        arguments: format!("--time {}s --rate {rate} --seed {seed}", time.as_secs()),
+        arguments: format!("--time {}s --rate {rate} --seed {seed} --network {network}", time.as_secs()),
         steady_nodes,
         replication_factor: REPLICATION_FACTOR,
         seed,
