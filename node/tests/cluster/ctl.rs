@@ -44,11 +44,12 @@ pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Fron
 impl Front {
     /// Runs `otelctl` with a space-separated command line. Returns its exit status and its stdout and stderr.
     pub(crate) fn ctl(&self, line: &str) -> (i32, String) {
-        let output = Command::new(otelctl().unwrap())
-            .args(["--endpoint", &self.query])
-            .args(line.split(' '))
-            .output()
-            .unwrap();
+        self.ctl_of(&otelctl().unwrap(), line)
+    }
+
+    fn ctl_of(&self, binary: &Path, line: &str) -> (i32, String) {
+        let output =
+            Command::new(binary).args(["--endpoint", &self.query]).args(line.split(' ')).output().unwrap();
         (
             output.status.code().unwrap(),
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
@@ -58,7 +59,13 @@ impl Front {
     /// Runs `otelctl`, and asserts its exit status and that it prints each of `expected`.
     #[track_caller]
     pub(crate) fn expect_ctl(&self, line: &str, status: i32, expected: &[&str]) -> String {
-        let (found, text) = self.ctl(line);
+        self.expect_ctl_of(&otelctl().unwrap(), line, status, expected)
+    }
+
+    /// Same as [`Front::expect_ctl`], with the `otelctl` at `binary`.
+    #[track_caller]
+    pub(crate) fn expect_ctl_of(&self, binary: &Path, line: &str, status: i32, expected: &[&str]) -> String {
+        let (found, text) = self.ctl_of(binary, line);
         assert!(
             found == status && expected.iter().all(|part| text.contains(part)),
             "{line}: exit status {found}\n{text}"
