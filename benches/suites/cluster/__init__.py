@@ -16,6 +16,10 @@ Parts:
   disturbances  Sends small queries at a fixed rate and light writes to the first node, while another node is slow,
                 is frozen, joins or is drained. Latency counts from the scheduled start. Needs at least three nodes.
                 Fails if a result differs from the quiet one without being marked as partial.
+  networks      Connects the nodes through each network of `jepsen-lite proxy`, which must be in --bin. Measures the
+                bytes between zones during a load, and then the latency of writes, of repeated small queries, and of
+                word counts that the front has not seen. On two networks, three more nodes then join. Fails if a
+                result is partial or wrong.
   rebalance     Loads three nodes and adds six, regardless of --nodes. The cost includes starting them and polling the
                 status. The segment bytes that change owner are estimated from the share of replicas that moved.
   recovery      Restores a backup, and imports a tiered bucket, into empty clusters of the same size. The cost includes
@@ -36,13 +40,14 @@ elapsed time, is subtracted. Ratios use net values. Ingest counts bytes, message
 
 from harness.command import add_query_options, positive
 from harness.load import SIGNALS
-from suites.cluster import disturbances, idle, ingest, queries, rebalance, recovery
+from suites.cluster import disturbances, idle, ingest, networks, queries, rebalance, recovery
 from suites.cluster.workload import REQUEST_ITEMS
 
 PARTS = {
     "ingest": ingest,
     "queries": queries,
     "disturbances": disturbances,
+    "networks": networks,
     "rebalance": rebalance,
     "recovery": recovery,
     "idle": idle,
@@ -60,8 +65,9 @@ def add_options(add):
     add("--size", choices=REQUEST_ITEMS, action="append", help="ingest: send only requests of this size")
     add("--fronts", choices=ingest.FRONTS, action="append", help="ingest: send only to one front, or only to all")
     add("--connections", type=positive, default=4, help="keep this many write requests in flight [%(default)s]")
-    add("--query-rate", type=positive, default=10, help="disturbances: send this many queries a second [%(default)s]")
-    add("--seconds", type=positive, default=20, help="disturbances, idle: measure this long [%(default)s]")
+    add("--network", choices=networks.NETWORKS, action="append", help="networks: use only this one; repeatable")
+    add("--query-rate", type=positive, default=10, help="disturbances, networks: queries a second [%(default)s]")
+    add("--seconds", type=positive, default=20, help="disturbances, networks, idle: measure this long [%(default)s]")
     add("--idle-seconds", type=positive, default=4, help="measure the rate to subtract this long [%(default)s]")
 
 

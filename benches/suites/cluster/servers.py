@@ -52,10 +52,13 @@ class Cluster(Oteld):
         shards = self.json("/api/v1/admin/shards")
         return [frozenset(replica["node"] for replica in shard["replicas"]) for shard in shards]
 
+    def new_addresses(self, _name):
+        return {key: free_address() for key in LISTENERS}
+
     def add_node(self):
         """Launches another node, and returns its name."""
         name = f"node-{len(self.nodes) + 1}"
-        self.nodes[name] = {key: free_address() for key in LISTENERS}
+        self.nodes[name] = self.new_addresses(name)
         self.processes.append(self.spawn(self.command(name)))
         return name
 
@@ -95,10 +98,10 @@ class Cluster(Oteld):
 
 
 @contextlib.contextmanager
-def idle_cluster(build, nodes, options, settings=NO_PERIODIC_JOBS):
+def idle_cluster(build, nodes, options, settings=NO_PERIODIC_JOBS, kind=Cluster):
     """Runs a new, balanced and idle cluster of the build with this label, and deletes its data afterwards."""
     begun = time.monotonic()
-    with Cluster(build, dict(builds(options))[build], nodes, options, settings) as cluster:
+    with kind(build, dict(builds(options))[build], nodes, options, settings) as cluster:
         cluster.wait_until_balanced()
         cluster.measure_idle()
         print(f"{cluster.label}: idle after {time.monotonic() - begun:.0f} s", file=sys.stderr)
