@@ -41,7 +41,7 @@ SUITES = (
     "aging",
     "scale",
     "month",
-    "idle",
+    "year",
     "build",
 )
 
