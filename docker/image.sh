@@ -31,6 +31,8 @@ for binary in oteld otelctl; do
     cp -L "$library" "$root$library"
   done
 done
+# Without the cache, the loader misses libraries outside its default directories, such as those of a newer GCC.
+[ ! -f /etc/ld.so.cache ] || cp --parents /etc/ld.so.cache "$root"
 chmod 1777 "$root/tmp"
 # The image's user owns every file, because changing the owner of only the data directory would require root.
 tar -C "$root" --numeric-owner --owner=65532 --group=65532 -c . |

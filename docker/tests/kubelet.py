@@ -110,7 +110,7 @@ def import_oteld(tags):
     """Imports an image with the binaries, their libraries and CA certificates, but no shell."""
     run(f"""
         install -D --strip -t image/usr/local/bin {BINARIES}/oteld {BINARIES}/otelctl
-        cp -L --parents $(ldd image/usr/local/bin/* | grep -oP '\\s\\K/\\S+' | sort -u) image
+        cp -L --parents $(ldd image/usr/local/bin/* | grep -oP '\\s\\K/\\S+' | sort -u) /etc/ld.so.cache image
         cp -L --parents /etc/ssl/certs/ca-certificates.crt image""")
     import_image("image", tags, ["oteld"])
 
