@@ -120,8 +120,8 @@ impl History {
         day.write(front, "shop").await;
         let points = (0..ROWS).map(|row| (day.unix_nano(row), row as f64));
         front.store(&metrics("shop", "load", false, points), Way::HttpProtobuf).await;
-        until_rolled_up(front).await;
         ctl("retention set rollups-1h forever");
+        until_rolled_up(front).await;
         ctl("retention set metrics 2d --yes");
         until("the day is tiered", async || {
             front.digest().await;
