@@ -104,13 +104,10 @@ def save_heavy_alerts(cluster):
         client.json(f"/api/v1/alert-rules/Heavy{number}", "PUT", {"language": "logql", "expr": HEAVY_RULE % number})
 
 
-def count_evaluated_alerts(cluster):
-    """Returns the number of heavy alerts whose latest evaluation succeeded. Fails if there is none."""
-    groups = rule_groups(Client(cluster, "flood"))
-    if count := sum(map(is_healthy, groups)):
-        return count
-    errors = (rule["lastError"] for group in groups for rule in group["rules"] if rule.get("lastError"))
-    raise BenchmarkError(f"cannot evaluate any heavy alert: {next(errors, 'none has finished')}; decrease --items")
+def check_heavy_alerts(cluster):
+    """Fails unless the heavy alerts are valid work. They share one permit, so the first may finish after the flood."""
+    client = Client(cluster, "flood")
+    wait_until("a heavy alert succeeds; decrease --items", lambda: any(map(is_healthy, rule_groups(client))), 180)
 
 
 @contextlib.contextmanager
@@ -194,7 +191,7 @@ def measure(cluster, flood, probes, requests):
 
     rates = " + ".join(f"{count / rounds / seconds:.1f}" for count in completed)
     if flood.has_alerts:
-        rates += f"; {count_evaluated_alerts(cluster)} of {CONSOLE_ALERTS_MAX} alerts evaluated"
+        check_heavy_alerts(cluster)
     row = {"flood": flood.title, "its requests/s": rates}
     for name in PROBES:
         before, after = alone.p99_ms(name), flooded.p99_ms(name)
