@@ -48,6 +48,11 @@ impl Tenants {
         state.usage.lock().query_microseconds += started.elapsed().as_micros() as u64;
         Ok(output)
     }
+
+    /// Returns the priority of a query that a user of `tenant` has scheduled, and that bypasses [`Tenants::run_query`].
+    pub fn scheduled_query_priority(&self, tenant: &Tenant) -> Priority {
+        if self.state(tenant).queries.is_noisy() { Priority::Low } else { Priority::Query }
+    }
 }
 
 #[cfg(test)]
@@ -85,6 +90,23 @@ mod tests {
         run(&tenants, "quiet", 0).await.unwrap();
         let burst = join_all((0..3).map(|_| run(&tenants, "burst", 5))).await;
         assert!(burst.into_iter().flatten().eq([Priority::Query, Priority::Low, Priority::Low]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scheduled_queries_lose_priority_only_while_their_tenant_floods() {
+        let tenants = Tenants::with_policies(Policies::default());
+        let priorities =
+            || ["quiet", "flood"].map(|name| tenants.scheduled_query_priority(&Tenant::new(name)));
+        run(&tenants, "quiet", 0).await.unwrap();
+        assert_eq!(priorities(), [Priority::Query; 2]);
+        let during = async {
+            sleep(Duration::from_secs(1)).await;
+            priorities()
+        };
+        let (_, during) = tokio::join!(join_all((0..8).map(|_| run(&tenants, "flood", 5))), during);
+        assert_eq!(during, [Priority::Query, Priority::Low]);
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(priorities(), [Priority::Query; 2]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -49,7 +49,7 @@ impl Backend for GroupBackend {
                 Language::TraceQl => self.traceql(view, query).await.map(Answer::from),
             }
         };
-        let run = hold_until_work_ends(permit, Priority::Query.scope(Box::pin(run)));
+        let run = hold_until_work_ends(permit, self.query_priority().scope(Box::pin(run)));
         match QueryDeadline::after(timeout_ms).wait(run).await? {
             Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
@@ -89,6 +89,14 @@ impl Backend for GroupBackend {
 }
 
 impl GroupBackend {
+    /// Users could otherwise evade the low priority of a noisy tenant by saving its queries as alerts.
+    fn query_priority(&self) -> Priority {
+        if !self.queue.is_console {
+            return Priority::Query;
+        }
+        self.ruler.receive.tenants.scheduled_query_priority(&Tenant::new(&self.id.tenant))
+    }
+
     pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
         let queue = Queue { tenant: id.tenant.clone(), is_console: id.file.starts_with(CONSOLE_FILE_PREFIX) };
         GroupBackend { ruler, id, queue }
