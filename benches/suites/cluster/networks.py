@@ -16,13 +16,15 @@ from harness.oteld import LISTENERS
 from harness.report import quantile
 from harness.server import BenchmarkError, free_address
 from suites.cluster.comparison import print_table, ratio, variants
-from suites.cluster.disturbances import QUERY_NAMES, join
+from suites.cluster.disturbances import join
 from suites.cluster.queries import define, execute
 from suites.cluster.sender import check_count, load, post_all
 from suites.cluster.servers import REPLICAS, Cluster, idle_cluster
 from suites.cluster.workload import prepare, prepare_all, recent_dataset
 
 NETWORKS = ("loopback", "zones", "distant", "stalling", "narrow")
+# A lookup by trace id has no time range, and would find the written spans too.
+QUERY_NAMES = ("a few series", "newest 100 lines", "trace search")
 JOINING_NODES = 3
 WRITES_PER_SECOND = 40
 SPANS_PER_WRITE = 100
