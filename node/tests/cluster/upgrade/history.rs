@@ -277,15 +277,20 @@ async fn rolling_upgrade_keeps_the_history_of_the_old_version() {
     cluster.status_until("the feature level rises", |status| status.feature_level == new_level).await;
     history.check(&cluster, "at the new level").await;
 
-    // The new version rewrites some objects to erase rows, and adds segments to windows that have old ones.
+    // The new version finishes the deletion, and adds segments to windows that have old ones.
     erase_promptly(&mut cluster, &load).await;
     history.check(&cluster, "after the erasure").await;
-    let objects = BTreeSet::from_iter(segment_files(&dir.join("bucket")));
-    assert!(!objects.is_disjoint(&old_objects) && !objects.is_subset(&old_objects), "{objects:?}");
     load.finish(cluster.front(1)).await;
     let front = cluster.front(1).of_tenant(TENANT);
     history.day.write(&front, "latecomer").await;
-    front.digest().await;
+    until("the bucket has spans of both versions", async || {
+        front.digest().await;
+        let mut objects = segment_files(&dir.join("bucket"));
+        objects.retain(|object| object.to_string_lossy().contains("/traces-"));
+        let old = objects.iter().filter(|object| old_objects.contains(*object)).count();
+        (0 < old && old < objects.len()).then_some(()).ok_or(format!("{old} of {objects:?}").into())
+    })
+    .await;
     history.check(&cluster, "with late rows").await;
     let late = r#"sum(count_over_time({service_name="latecomer"}[2d]))"#;
     assert_eq!(history.day.totals(&front, "loki", late).await, Ok([format!("{{}} \"{ROWS}\"")].into()));
