@@ -89,7 +89,8 @@ impl Backend for GroupBackend {
 }
 
 impl GroupBackend {
-    /// Users could otherwise evade the low priority of a noisy tenant by saving its queries as alerts.
+    /// Returns the priority of the group's queries. Console rules share the low priority of their tenant while it is
+    /// noisy on this front. They do not make it noisy; only the scheduler limits them.
     fn query_priority(&self) -> Priority {
         if !self.queue.is_console {
             return Priority::Query;
