@@ -43,6 +43,8 @@ pub enum Feature {
     MultiTenantQueries,
     /// Enables the widths of a layout. The previous release would route rows to all of its shards.
     TenantWidths,
+    /// Enables the removal of expired tokens, which the previous release would keep in its copy of the metadata.
+    TokenCleanup,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -65,7 +67,8 @@ impl Feature {
             | Feature::ConsoleRuleLimits
             | Feature::Restrictions
             | Feature::MultiTenantQueries
-            | Feature::TenantWidths => 2,
+            | Feature::TenantWidths
+            | Feature::TokenCleanup => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

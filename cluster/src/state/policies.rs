@@ -13,6 +13,9 @@ use crate::command::{Applied, Rejected};
 /// Every node saves all tokens with each change of the metadata.
 const TOKENS_MAX: usize = 10_000;
 
+/// How long an expired token is listed, and its holder learns that it has expired.
+const EXPIRED_TOKEN_SECONDS: u64 = 30 * 86_400;
+
 /// Maximum number of tokens that a cluster ever restores. It remembers them after their revocation.
 const RESTORED_TOKENS_MAX: usize = 10 * TOKENS_MAX;
 
@@ -110,6 +113,11 @@ impl Policies {
 
     pub(super) fn remove_token(&mut self, id: TokenId) -> Applied {
         self.tokens.by_id.remove(&id).map_or(Applied::Unchanged, |_| Applied::Done)
+    }
+
+    pub(super) fn forget_expired_tokens(&mut self, now_unix_seconds: u64) {
+        let cutoff = now_unix_seconds.saturating_sub(EXPIRED_TOKEN_SECONDS);
+        self.tokens.by_id.retain(|_, token| !token.grant.is_expired(cutoff));
     }
 
     pub(super) fn restore_hash_key(

@@ -2,6 +2,7 @@
 //! is extended.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use oteld_types::internal_tenant::{retention_parent, sampled_tenant};
 use oteld_types::rollup::Resolution;
@@ -140,6 +141,9 @@ impl ClusterState {
         }
         self.advance_tombstones();
         self.forget_old_reads();
+        if self.supports(Feature::TokenCleanup) {
+            self.policies.forget_expired_tokens(Duration::from_nanos(unix_nano).as_secs());
+        }
         Applied::Done
     }
 
@@ -198,7 +202,33 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
+    use oteld_types::policy::{Grant, Scope, Secret, Token};
+
     use super::*;
+
+    #[test]
+    fn tokens_are_forgotten_thirty_days_after_they_expire() {
+        const DAY_SECONDS: u64 = 86_400;
+        let token = |expires_day: Option<u64>| {
+            let grant = Grant {
+                name: String::new(),
+                tenant: None,
+                scopes: [Scope::Read].into(),
+                selectors: Vec::new(),
+                created_unix_seconds: 0,
+                expires_unix_seconds: expires_day.map(|day| day * DAY_SECONDS),
+            };
+            Token::new(&Secret::from("text"), grant)
+        };
+        for (feature_level, expected) in [(1, &[1, 2, 3, 4][..]), (2, &[1, 3, 4])] {
+            let mut state = ClusterState { feature_level, ..ClusterState::default() };
+            for (id, expires_day) in (1..).zip([None, Some(70), Some(71), Some(200)]) {
+                state.policies.add_token(id, token(expires_day)).unwrap();
+            }
+            state.advance_time(100 * DAY_SECONDS * 1_000_000_000);
+            assert_eq!(Vec::from_iter(state.policies.tokens.by_id.into_keys()), expected);
+        }
+    }
 
     #[test]
     fn size_limit_raises_only_the_raw_floors_of_its_tenant() {
