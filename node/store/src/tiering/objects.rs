@@ -479,9 +479,15 @@ pub(super) fn write(
 
 /// Skips another replica's object that is corrupt, missing or incompatible. Fails if the object store is unavailable.
 pub(crate) fn skip_unreadable(object: &Object, error: &SegmentError) -> Result<(), StoreError> {
-    if matches!(error, SegmentError::Io { source, .. } if !is_missing_or_truncated(source)) {
-        return Err(failed("read a shared object", error));
+    match error {
+        // Retention or a purge has deleted it since the listing.
+        SegmentError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
+            tracing::info!(object = object.name, "skipping another replica's deleted object");
+        }
+        SegmentError::Io { source, .. } if !is_missing_or_truncated(source) => {
+            return Err(failed("read a shared object", error));
+        }
+        _ => tracing::warn!(object = object.name, %error, "skipping another replica's unreadable object"),
     }
-    tracing::warn!(object = object.name, %error, "skipping another replica's unreadable object");
     Ok(())
 }
