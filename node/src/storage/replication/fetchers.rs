@@ -34,9 +34,13 @@ const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The interval at which the cleanup of abandoned catch-ups checks whether another one may resume them.
 const CLEANUP_POLL: Duration = Duration::from_secs(1);
 
+/// The interval at which a group for another zone checks whether the copy from the own zone has ended.
+const LOCAL_COPY_POLL: Duration = Duration::from_millis(50);
+
 /// Another replica of some of this store's shards.
 struct Peer {
     node: NodeId,
+    is_in_own_zone: bool,
     groups: Vec<FetchGroup>,
 }
 
@@ -51,6 +55,15 @@ struct FetchGroup {
     /// Whether the group is lagging: true for shards that were not tailed yet, and if the last two rounds
     /// failed or the last one left entries to fetch.
     behind: Arc<AtomicBool>,
+    /// Whether the last two rounds failed.
+    failing: Arc<AtomicBool>,
+}
+
+impl FetchGroup {
+    /// Returns whether the group is making the first copy of its shards.
+    fn is_copying(&self) -> bool {
+        self.is_joining && self.behind.load(Ordering::Relaxed) && !self.failing.load(Ordering::Relaxed)
+    }
 }
 
 /// Manages the tasks that replicate data from a storage node's peers.
@@ -238,9 +251,13 @@ impl Fetchers {
         // Shards are paired with this replica's join epoch, because cursors are valid for one membership.
         let mut wanted: BTreeMap<ReplicaId, (NodeId, Memberships)> = BTreeMap::new();
         let mut joining = BTreeSet::new();
+        let cluster = self.view.state();
+        let zone_of = |node: NodeId| cluster.nodes.get(&node).and_then(|node| node.zone.as_deref());
+        let mut own_zone = None;
         for (&shard, entry) in self.fence.shard_configs().iter() {
             let members = entry.members();
             let Some(own) = members.iter().find(|member| member.replica == me) else { continue };
+            own_zone = zone_of(own.node);
             joining.extend(entry.is_joining(me).then_some(shard));
             for member in members.iter().filter(|member| member.replica != me) {
                 let shared = wanted.entry(member.replica).or_insert((member.node, Memberships::new()));
@@ -261,8 +278,9 @@ impl Fetchers {
 
         // Groups that the plan keeps continue undisturbed; only the others are restarted.
         for (replica, (node, shards)) in wanted {
-            let new_peer = || Peer { node, groups: Vec::new() };
+            let new_peer = || Peer { node, is_in_own_zone: false, groups: Vec::new() };
             let peer = peers.entry(replica).or_insert_with(new_peer);
+            peer.is_in_own_zone = own_zone.is_some() && zone_of(node) == own_zone;
             let running: Vec<_> = peer
                 .groups
                 .iter()
@@ -301,8 +319,9 @@ impl Fetchers {
     ) -> FetchGroup {
         let stop = CancellationToken::new();
         let state = Arc::new(Mutex::new(if is_behind { GroupState::New } else { GroupState::CaughtUp }));
+        let behind = Arc::new(is_behind.into());
         let group =
-            FetchGroup { shards, is_joining, stop: stop.clone(), state, behind: Arc::new(is_behind.into()) };
+            FetchGroup { shards, is_joining, stop: stop.clone(), state, behind, failing: Arc::default() };
         let fetchers = self.clone();
         let task_group = group.clone();
         self.env.tasks.spawn(async move {
@@ -317,11 +336,15 @@ impl Fetchers {
         let mut has_failed = false;
         // A replica that lost data no longer serves requests, so it need not replicate.
         while self.store.lost().is_none() {
+            while yields_to_own_zone(&self.peers.read(), replica, &group) {
+                tokio::time::sleep(LOCAL_COPY_POLL).await;
+            }
             match self.step(replica, node, &group).await {
                 Ok(progress) => {
                     self.record(&group, progress);
                     backoff.reset();
                     has_failed = false;
+                    group.failing.store(false, Ordering::Relaxed);
                     if progress == Progress::CaughtUp {
                         self.pacer
                             .pause(
@@ -336,6 +359,7 @@ impl Fetchers {
                     // A single round can fail merely because a move changed the epoch of one of its shards.
                     if std::mem::replace(&mut has_failed, true) {
                         self.set_behind(&group, true);
+                        group.failing.store(true, Ordering::Relaxed);
                     }
                     if let FetchError::Refused(refusal) = &error {
                         self.learn_from(refusal).await;
@@ -420,6 +444,55 @@ impl Fetchers {
     async fn learn_from(&self, refusal: &Refusal) {
         if let Err(error) = self.fence.learn(&self.view.learn_from(refusal)).await {
             warn!(%error, "cannot persist shard configurations received from a peer");
+        }
+    }
+}
+
+/// Returns whether `group` would copy joining shards from `replica` in another zone, while a peer in the own zone is delivering
+/// some of them. Once that peer has finished, little is left to send between the zones.
+fn yields_to_own_zone(peers: &BTreeMap<ReplicaId, Peer>, replica: ReplicaId, group: &FetchGroup) -> bool {
+    if !group.is_copying() || peers.get(&replica).is_none_or(|peer| peer.is_in_own_zone) {
+        return false;
+    }
+    let mut local = peers.values().filter(|peer| peer.is_in_own_zone).flat_map(|peer| &peer.groups);
+    local.any(|local| local.is_copying() && local.shards.keys().any(|shard| group.shards.contains_key(shard)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copying(shard: u32) -> FetchGroup {
+        FetchGroup {
+            shards: [(Shard(shard), 1)].into(),
+            is_joining: true,
+            stop: CancellationToken::new(),
+            state: Arc::default(),
+            behind: Arc::new(true.into()),
+            failing: Arc::default(),
+        }
+    }
+
+    #[test]
+    fn other_zones_wait_only_for_a_working_copy_of_their_shards() {
+        let failing = FetchGroup { failing: Arc::new(true.into()), ..copying(0) };
+        let finished = FetchGroup { behind: Arc::default(), ..copying(0) };
+        let established = FetchGroup { is_joining: false, ..copying(0) };
+        for (case, local, remote, expected) in [
+            ("same shard", copying(0), copying(0), true),
+            ("other shard", copying(1), copying(0), false),
+            ("failing", failing, copying(0), false),
+            ("finished", finished, copying(0), false),
+            ("not joining", copying(0), established, false),
+        ] {
+            let peer = |is_in_own_zone, group: &FetchGroup| Peer {
+                node: NodeId(0),
+                is_in_own_zone,
+                groups: vec![group.clone()],
+            };
+            let peers = [(ReplicaId(1), peer(true, &local)), (ReplicaId(2), peer(false, &remote))].into();
+            assert_eq!(yields_to_own_zone(&peers, ReplicaId(2), &remote), expected, "{case}");
+            assert!(!yields_to_own_zone(&peers, ReplicaId(1), &local), "{case}");
         }
     }
 }
