@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::peers::corked::Corked;
+use crate::peers::distances::ZoneDistances;
 use crate::peers::own_status::OwnStatus;
 
 /// Maximum size of a message between nodes, in bytes. With default limits, a decoded request is at most half
@@ -54,11 +55,16 @@ enum Purpose {
 pub struct Peers {
     env: Env,
     channels: Arc<Mutex<BTreeMap<(String, Purpose), Channel>>>,
+    distances: Arc<ZoneDistances>,
 }
 
 impl Peers {
     pub fn new(env: Env) -> Self {
-        Peers { env, channels: Arc::default() }
+        Peers { env, channels: Arc::default(), distances: Arc::default() }
+    }
+
+    pub fn distances(&self) -> &Arc<ZoneDistances> {
+        &self.distances
     }
 
     /// A client for the node at `address` (`host:port`). Connects at the first call.

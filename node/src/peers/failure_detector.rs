@@ -1,5 +1,5 @@
 //! The failure detector: probes other nodes periodically, logs changes in reachability, and publishes the
-//! unreachable nodes for startup and readiness checks.
+//! unreachable nodes for startup and readiness checks. The probes also measure the distances of the zones.
 //!
 //! A node probes only the nodes that decide its readiness, so the cost does not grow with the cluster.
 
@@ -144,9 +144,15 @@ impl FailureDetector {
 
     async fn probe(&self, name: &str, address: &str) -> bool {
         let mut client = self.peers.client(address);
+        let sent = Instant::now();
         let reply = timeout(PROBE_TIMEOUT, client.status(StatusRequest { name_only: true })).await;
         // Check the name, because a different node may have taken over the address.
-        matches!(reply, Ok(Ok(reply)) if reply.get_ref().name == name)
+        let answers = matches!(reply, Ok(Ok(reply)) if reply.get_ref().name == name);
+        let state = self.view.state();
+        if answers && let Some(zone) = state.node_by_name(name).and_then(|(_, node)| node.zone.as_deref()) {
+            self.peers.distances().record(zone, sent.elapsed());
+        }
+        answers
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod call;
 pub mod compression;
 pub mod connections;
 mod corked;
+pub mod distances;
 pub mod envelope;
 pub mod ids;
 pub mod positions;

@@ -1,8 +1,9 @@
-//! Ranks storage nodes for reads by recent failures, load and zone, and decides when to hedge (ADR 42).
+//! Ranks storage nodes for reads by recent failures, distance, load and zone, and decides when to hedge (ADR 42).
 //!
-//! The ranking uses only the caller's own requests. It affects latency and cost, never correctness.
+//! The ranking uses only the caller's own requests and probes. It affects latency and cost, never correctness.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_types::NodeId;
@@ -10,14 +11,18 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster_view::ClusterView;
+use crate::peers::distances::ZoneDistances;
 
 /// How long a node is avoided after a request to it failed or lost to a hedge.
 const SUSPECT_DURATION: Duration = Duration::from_secs(5);
 
+/// The duration doubles while a node keeps losing to hedges, because each new trial delays a query.
+const SUSPECT_DURATION_MAX: Duration = Duration::from_secs(20);
+
 /// A node is reported as slow after losing to hedges in this many successive periods of suspicion, while each loss
 /// follows the previous one within [`SLOW_STREAK_GAP`].
 const SLOW_STREAK_MIN: u32 = 3;
-const SLOW_STREAK_GAP: Duration = Duration::from_secs(30);
+const SLOW_STREAK_GAP: Duration = Duration::from_secs(45);
 
 /// A node in another zone ranks like a node with this many more requests in flight.
 const OTHER_ZONE_LOAD: u32 = 4;
@@ -53,6 +58,8 @@ pub enum Suspicion {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     pub suspicion: Option<Suspicion>,
+    /// See [`ZoneDistances::distance`]. It is 0 for the caller's own zone.
+    pub distance: u32,
     /// Requests in flight, plus a penalty for another zone.
     pub load: u32,
     /// The total latency of recent requests. Preferring the lowest gives each node a share of the requests that is
@@ -60,11 +67,19 @@ pub struct Rank {
     pub busy: Duration,
 }
 
+impl Rank {
+    /// The part of the rank that no load outweighs. A node is used only if no other of a lower tier can serve the request.
+    pub fn tier(&self) -> (Option<Suspicion>, u32) {
+        (self.suspicion, self.distance)
+    }
+}
+
 /// Statistics of one kind of request to the storage nodes.
 pub struct ReplicaSelector {
     view: ClusterView,
     /// The zone of the calling node.
     zone: Option<String>,
+    distances: Arc<ZoneDistances>,
     hedge_delay_min: Duration,
     state: Mutex<State>,
 }
@@ -82,7 +97,7 @@ struct NodeStatistics {
     in_flight: u32,
     /// [`Rank::busy`] at the end of the last request.
     busy: Option<(Duration, Instant)>,
-    /// The last suspicion, and when it was raised.
+    /// The last suspicion, and when it ends.
     suspicion: Option<(Suspicion, Instant)>,
     /// The number of successive suspicions of being slow, and when the last began.
     slow_streak: Option<(u32, Instant)>,
@@ -96,7 +111,7 @@ impl NodeStatistics {
     }
 
     fn suspicion(&self, now: Instant) -> Option<Suspicion> {
-        self.suspicion.filter(|(_, at)| now < *at + SUSPECT_DURATION).map(|(suspicion, _)| suspicion)
+        self.suspicion.filter(|(_, until)| now < *until).map(|(suspicion, _)| suspicion)
     }
 
     fn slow_streak(&self, now: Instant) -> u32 {
@@ -123,7 +138,12 @@ impl Drop for InFlight<'_> {
 
 impl ReplicaSelector {
     /// Creates a selector for a node in `zone`, which is empty if the node has none.
-    pub fn new(view: ClusterView, zone: &str, hedge_delay_min: Duration) -> Self {
+    pub fn new(
+        view: ClusterView,
+        zone: &str,
+        distances: Arc<ZoneDistances>,
+        hedge_delay_min: Duration,
+    ) -> Self {
         let state = State {
             nodes: BTreeMap::new(),
             typical_latency: Duration::ZERO,
@@ -131,17 +151,24 @@ impl ReplicaSelector {
             refilled_at: Instant::now(),
         };
         let zone = (!zone.is_empty()).then(|| zone.to_owned());
-        ReplicaSelector { view, zone, hedge_delay_min, state: Mutex::new(state) }
+        ReplicaSelector { view, zone, distances, hedge_delay_min, state: Mutex::new(state) }
     }
 
     pub fn rank(&self, node: NodeId) -> Rank {
-        let is_remote = self.zone.is_some()
-            && self.view.state().nodes.get(&node).is_some_and(|node| node.zone != self.zone);
-        let penalty = if is_remote { OTHER_ZONE_LOAD } else { 0 };
+        let cluster = self.view.state();
+        let zone = cluster.nodes.get(&node).and_then(|node| node.zone.as_deref());
+        let is_other_zone = zone != self.zone.as_deref();
+        let distance = zone.filter(|_| is_other_zone).map_or(0, |zone| self.distances.distance(zone));
+        let penalty = if is_other_zone && self.zone.is_some() { OTHER_ZONE_LOAD } else { 0 };
         let now = Instant::now();
         let mut state = self.state.lock();
         let node = state.nodes.entry(node).or_default();
-        Rank { suspicion: node.suspicion(now), load: node.in_flight + penalty, busy: node.busy(now) }
+        Rank {
+            suspicion: node.suspicion(now),
+            distance,
+            load: node.in_flight + penalty,
+            busy: node.busy(now),
+        }
     }
 
     /// Records the start of a request to `node`.
@@ -152,7 +179,7 @@ impl ReplicaSelector {
         InFlight { selector: self, node, started: Instant::now() }
     }
 
-    /// Ranks `node` behind the others for `SUSPECT_DURATION`.
+    /// Ranks `node` behind the others for some seconds.
     pub fn suspect(&self, node: NodeId, suspicion: Suspicion) {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -161,7 +188,9 @@ impl ReplicaSelector {
         if suspicion == Suspicion::Slow && node.suspicion(now).is_none() {
             node.slow_streak = Some((node.slow_streak(now) + 1, now));
         }
-        node.suspicion = Some((suspicion, now));
+        let factor = 2_u32.saturating_pow(node.slow_streak(now).saturating_sub(1));
+        let duration = SUSPECT_DURATION.saturating_mul(factor).min(SUSPECT_DURATION_MAX);
+        node.suspicion = Some((suspicion, now + duration));
     }
 
     /// Returns the nodes that keep losing to hedges.

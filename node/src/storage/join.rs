@@ -174,7 +174,12 @@ pub async fn join(
         fetchers: fetchers.clone(),
         view: view.clone(),
         connections: peers.clone(),
-        selector: Arc::new(ReplicaSelector::new(view.clone(), &node.zone, HEDGE_DELAY_MIN)),
+        selector: Arc::new(ReplicaSelector::new(
+            view.clone(),
+            &node.zone,
+            peers.distances().clone(),
+            HEDGE_DELAY_MIN,
+        )),
     };
     let leaf = Leaf::new(env.clone(), barrier.clone());
     let snapshots = Snapshots::new(env.clone(), store.clone());

@@ -80,7 +80,7 @@ pub(super) fn choose_quorum<'a>(
             let candidates = peers.iter().filter_map(|peer| spare.get_key_value(peer));
             let best = candidates.min_by_key(|(peer, sets)| {
                 let rank = rank(peer.node);
-                (peer.is_joining, rank.suspicion, Reverse(**sets), rank)
+                (peer.is_joining, rank.tier(), Reverse(**sets), rank)
             });
             let Some((&best, _)) = best else { break };
             spare.remove(&best);
@@ -127,6 +127,14 @@ mod tests {
         ] {
             assert_eq!(chosen(&configs, slow), expected, "{configs:?}");
         }
+    }
+
+    #[test]
+    fn two_near_peers_are_preferred_to_a_distant_one() {
+        let configs = [config(&[0, 1, 2], &[]), config(&[0, 3, 2], &[])];
+        let rank = |node: NodeId| Rank { distance: u32::from(node.0 == 2), ..Rank::default() };
+        let peers = choose_quorum(ReplicaId(0), configs.iter(), rank).chosen;
+        assert_eq!(Vec::from_iter(peers.iter().map(|peer| peer.node.0)), [1, 3]);
     }
 
     #[test]

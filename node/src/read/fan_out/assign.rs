@@ -15,8 +15,8 @@ pub(super) enum Spread {
     /// Same as `Narrow`, but avoids the replica that joined a shard last. It received all rows as one change, whereas the
     /// others know which ones are new.
     Established,
-    /// All replicas, with equal numbers of shards, so that a large query scans in parallel. The assignment ignores
-    /// load and zones: it stays the same between queries, and so do the contents of the nodes' caches.
+    /// All replicas of the nearest region, with equal numbers of shards, so that a large query scans in parallel. The
+    /// assignment ignores load: it stays the same between queries, and so do the contents of the nodes' caches.
     Wide,
 }
 
@@ -31,7 +31,7 @@ struct Replica {
     assigned: Vec<Shard>,
 }
 
-/// Assigns each shard that has a candidate to one of the least suspected that `spread` prefers. Returns the sorted shards of
+/// Assigns each shard that has a candidate to one of the lowest tier that `spread` prefers. Returns the sorted shards of
 /// each chosen replica. `end_of` returns the end of a shard's layout.
 pub(super) fn assign(
     mut shards: Vec<Candidates>,
@@ -61,8 +61,9 @@ pub(super) fn assign(
                 members.retain(is_established);
             }
         }
-        let least = members.iter().map(suspicion).min();
-        members.retain(|member| Some(suspicion(member)) == least);
+        let tier = |member: &Member| replicas[&member.replica].rank.tier();
+        let lowest = members.iter().map(tier).min();
+        members.retain(|member| Some(tier(member)) == lowest);
         members.iter().for_each(|member| entry(&mut replicas, member).offered.push(index));
     }
     match spread {

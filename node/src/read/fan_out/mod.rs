@@ -78,21 +78,23 @@ impl FanOut {
         zone: &str,
         limits: Limits,
     ) -> Self {
+        let distances = connections.distances().clone();
+        let selector = ReplicaSelector::new(view.clone(), zone, distances, HEDGE_DELAY_MIN);
         let transport = Arc::new(StorageNodes { view: view.clone(), connections, local });
-        FanOut::with_transport(env, view, transport, zone, limits)
+        FanOut::with_transport(env, view, transport, selector, limits)
     }
 
     fn with_transport(
         env: &Env,
         view: ClusterView,
         transport: Arc<dyn Transport>,
-        zone: &str,
+        selector: ReplicaSelector,
         limits: Limits,
     ) -> Self {
         FanOut {
             stages: env.stages.clone(),
             tasks: env.tasks.clone(),
-            selector: Arc::new(ReplicaSelector::new(view.clone(), zone, HEDGE_DELAY_MIN)),
+            selector: Arc::new(selector),
             metric_reads: Arc::new(MetricReads::new(view.clone())),
             view,
             transport,

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::transport::{LeafError, Messages};
 use super::*;
+use crate::peers::distances::ZoneDistances;
 use crate::storage::leaf::SCAN_STAGE;
 use crate::storage::leaf_progress::LeafProgress;
 
@@ -88,6 +89,7 @@ impl Transport for Nodes {
 struct Cluster {
     fan_out: FanOut,
     nodes: Arc<Nodes>,
+    distances: Arc<ZoneDistances>,
 }
 
 impl Cluster {
@@ -135,8 +137,10 @@ impl Cluster {
         let view = ClusterView::follow(&Env::real(), watch::channel(Arc::new(state)).1);
         let nodes = Arc::new(Nodes::default());
         nodes.behaviours.lock().extend((0..count).map(|id| (id, HEALTHY)));
-        let fan_out = FanOut::with_transport(&Env::real(), view, nodes.clone(), zone, Limits::default());
-        Cluster { fan_out, nodes }
+        let distances = Arc::new(ZoneDistances::default());
+        let selector = ReplicaSelector::new(view.clone(), zone, distances.clone(), HEDGE_DELAY_MIN);
+        let fan_out = FanOut::with_transport(&Env::real(), view, nodes.clone(), selector, Limits::default());
+        Cluster { fan_out, nodes, distances }
     }
 
     fn set(&self, nodes: impl IntoIterator<Item = u64>, behaviour: Behaviour) {
@@ -291,6 +295,20 @@ async fn the_own_zone_is_preferred_until_it_is_loaded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_distant_zone_is_used_only_if_the_others_fail() {
+    let cluster = Cluster::of_copysets(9, "1");
+    cluster.distances.record("2", ms(40));
+    let used = || BTreeSet::from_iter(cluster.requests().iter().map(|(node, _)| *node));
+    // The first query is spread widely, and the concurrent ones overload the own zone.
+    cluster.query().await;
+    join_all((0..20).map(|_| cluster.query())).await;
+    assert_eq!(used(), [0, 1, 3, 4, 6, 7].into());
+    cluster.set([0, 1], FROZEN);
+    cluster.query().await;
+    assert!(used().contains(&2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_scans_slowly_gets_fewer_queries() {
     let cluster = Cluster::of_copysets(3, "");
     cluster.set([0], Behaviour { scan: ms(45), ..HEALTHY });
@@ -318,10 +336,14 @@ async fn a_stalled_node_delays_one_query_and_is_then_avoided() {
 async fn a_node_is_reported_as_slow_only_while_it_keeps_stalling() {
     let cluster = Cluster::of_copysets(3, "");
     cluster.set([1], FROZEN);
-    for expected in [&[][..], &[], &[NodeId(1)]] {
+    for (expected, avoided_ms) in
+        [(&[][..], 5_000), (&[], 10_000), (&[NodeId(1)], 20_000), (&[NodeId(1)], 20_000)]
+    {
         join_all((0..10).map(|_| cluster.query())).await;
         assert_eq!(cluster.fan_out.selector.slow_nodes(), expected);
-        sleep(ms(6000)).await;
+        sleep(ms(avoided_ms - 1000)).await;
+        assert!(!cluster.requests_per_node(10).await.contains_key(&1));
+        sleep(ms(1000)).await;
     }
     sleep(ms(30_000)).await;
     assert_eq!(cluster.fan_out.selector.slow_nodes(), []);
