@@ -12,7 +12,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use oteld_cluster::command::Command;
-use oteld_cluster::state::{ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles, Settings, SizeExpiry};
+use oteld_cluster::state::{
+    AlertingItem, AlertingKey, AlertingKind, ClusterState, FEATURE_LEVEL, Limits, NodeState, Roles, Settings,
+    SizeExpiry,
+};
 use oteld_types::policy::{
     Grant, HashKey, Quota, RedactionRules, Scope, Secret, TenantPolicy, Token, TokenOrigin,
 };
@@ -86,7 +89,7 @@ fn commands() -> Vec<Command> {
         shards: 2,
         expected_storage_nodes: 3,
         split_version: 1,
-        widths: Default::default(),
+        widths: "1,shop:2".parse().unwrap(),
         retention_seconds: [(Signal::Logs, 86_400)].into(),
     };
     let mut commands = vec![Command::InitCluster {
@@ -114,7 +117,7 @@ fn commands() -> Vec<Command> {
             from: Window(250_000),
             expect: 2,
             sets: vec![set([1, 2, 4]); 3],
-            widths: Default::default(),
+            widths: "2,bank:1".parse().unwrap(),
         },
         Command::Each {
             commands: vec![Command::OpenShards {
@@ -149,6 +152,13 @@ fn commands() -> Vec<Command> {
     commands.push(Command::SetRuleFiles { tenant: "shop".into(), files });
     let to = Some("{}".into());
     commands.push(Command::SetSavedItem { tenant: "shop".into(), name: "Checkout".into(), expect: None, to });
+    commands.extend([AlertingKind::Destination, AlertingKind::Silence].map(|kind| {
+        Command::SetAlertingItem {
+            key: AlertingKey { tenant: "shop".into(), kind, name: "on-call".into() },
+            expect: None,
+            to: Some(AlertingItem("{}".into())),
+        }
+    }));
     commands.extend(restore_commands());
     commands.extend(deletion_commands());
     commands.push(Command::RaiseFeatureLevel { to: FEATURE_LEVEL });
@@ -232,7 +242,7 @@ fn sampling_commands() -> [Command; 3] {
 
 fn policy_commands() -> [Command; 5] {
     let grant = Grant {
-        selectors: Vec::new(),
+        selectors: vec!["{service_name=\"cart\"}".into()],
         name: "collector".into(),
         tenant: Some("shop".into()),
         scopes: Scope::ALL.into(),

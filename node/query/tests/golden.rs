@@ -13,9 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use oteld_columnar::model::{Shard, Tenant};
-use oteld_columnar::scan::{RowSet, ScanBudget};
+use oteld_columnar::scan::{RowSet, ScanBudget, Watermark};
+use oteld_query::analysis::statistics::zeros::ActivityRequest;
+use oteld_query::changes::ChangesRequest;
+use oteld_query::deletion::{NewestTimesRequest, RollupDaysRequest, UnmatchedNamesRequest};
 use oteld_query::traceql::{NamesOf, NamesRequest, SearchRequest, TracesRequest};
 use oteld_query::{LeafContext, LeafRequest, Limits, logql, promql, traceql};
+use oteld_types::tombstone::Deletion;
+use oteld_types::{LogPrefix, ReplicaId, Signal, Window};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
@@ -29,7 +34,7 @@ fn versions() -> Vec<PathBuf> {
     versions
 }
 
-/// Returns one example of each kind of leaf request, keyed by golden file name.
+/// Returns examples of leaf requests, keyed by golden file name.
 fn requests() -> BTreeMap<&'static str, LeafRequest> {
     let limits = Limits::default();
     let time_unix_nano = 1_000_000_000..2_000_000_000;
@@ -58,7 +63,24 @@ fn requests() -> BTreeMap<&'static str, LeafRequest> {
     };
     let names = NamesRequest { of: NamesOf::Services, time_unix_nano: time_unix_nano.clone() };
     let traces = TracesRequest { trace_ids: [[7; 16]].into(), time_unix_nano: 0..u64::MAX };
+    let prefix = LogPrefix { boot: 2, nonce: 9, sequence: 40 };
+    let since = vec![Watermark { replica: ReplicaId(7), prefix, shards: [Shard(0)].into() }];
+    let changes = ChangesRequest { signal: Signal::Logs, time_unix_nano: time_unix_nano.clone(), since };
+    let deletion = Deletion {
+        tenant: "default".into(),
+        signal: Signal::Metrics,
+        query: "requests_total{job=\"cart\"}".into(),
+        promoted_attributes: vec!["service.name".into()],
+        time_unix_nano: time_unix_nano.clone(),
+        keep_seconds: None,
+        future_unix_nano: vec![3_000_000_000],
+    };
     BTreeMap::from([
+        ("changes", changes.into()),
+        ("deletion-newest-times", NewestTimesRequest(deletion.clone()).into()),
+        ("deletion-rollup-days", RollupDaysRequest(deletion.clone()).into()),
+        ("deletion-unmatched-names", UnmatchedNamesRequest(deletion).into()),
+        ("statistics-activity", ActivityRequest { signal: Signal::Traces, window: Window(0) }.into()),
         ("promql-rate", prom("sum by (job) (rate(requests_total{job=~\"c.*\"}[5m]))")),
         ("logql-lines", log("{service_name=\"cart\"} |= \"error\" | json | status >= 500")),
         ("logql-counts", log("sum by (level) (count_over_time({service_name=\"cart\"}[1s]))")),
@@ -74,9 +96,10 @@ fn requests_of_every_version_are_answered() {
     assert!(!versions.is_empty());
     for version in versions {
         let limits: Limits = rmp_serde::from_slice(&fs::read(version.join("limits")).unwrap()).unwrap();
-        for name in requests().keys() {
-            let bytes = fs::read(version.join(name)).unwrap();
-            let request = LeafRequest::decode(&bytes).unwrap();
+        let files = fs::read_dir(&version).unwrap().map(|entry| entry.unwrap().path());
+        for file in files.filter(|file| !file.ends_with("limits")) {
+            let name = file.display();
+            let request = LeafRequest::decode(&fs::read(&file).unwrap()).unwrap();
             let context = LeafContext {
                 scan: &RowSet::default(),
                 tenant: Tenant::default(),

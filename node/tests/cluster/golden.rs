@@ -99,6 +99,12 @@ async fn check(front: &Front) {
     .await;
 }
 
+/// Checks the settings that version 0.1.0 does not have.
+fn check_newer_settings(front: &Front) {
+    front.expect_ctl("destinations", 0, &["on-call"]);
+    front.expect_ctl("token list", 0, &["support", "service_name=\"shop\""]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_and_backups_of_every_release_are_read() {
     if !has_otelctl() {
@@ -116,6 +122,9 @@ async fn the_data_and_backups_of_every_release_are_read() {
         let (_process, restored) = single_node(&dir.path().join("restored"), &[]).await;
         restored.expect_ctl(&format!("restore {} --yes", backup_arguments(dir.path())), 0, &[]);
         check(&restored).await;
+        if !release.ends_with("0.1.0") {
+            [&front, &restored].into_iter().for_each(check_newer_settings);
+        }
     }
 }
 
@@ -168,6 +177,8 @@ fn write_settings(front: &Front, dir: &Path) {
     for line in [
         &format!("rules load {}", dir.join("rules.yaml").display()),
         "token create --tenant shop --scope write --name collector",
+        "token create --tenant shop --scope read --name support --selector {service_name=\"shop\"}",
+        "destinations set on-call --webhook http://127.0.0.1:9/ --selector team=\"none\"",
         "tenant set shop --ingest-rate 1000",
         "redact hash --tenant shop user.email",
         "sampling adaptive 50 --each-service --remote",
