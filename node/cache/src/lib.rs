@@ -190,7 +190,11 @@ impl BlockCache for TieredCache {
         Box::pin(async move {
             let _no_inserts = self.buffered_bytes.lock().await;
             // This waits for pending writes, but leaves their data in the files (`findings/foyer-clear-keeps-data.sh`).
-            self.blocks.clear().await.map_err(io::Error::other)?;
+            let destroyed = self.blocks.storage().destroy().await;
+            // Not `clear`, which never frees the capacity (`findings/foyer-clear-keeps-usage.sh`). With this cache's write
+            // policy, a flush only evicts.
+            self.blocks.memory().flush_if(|_, _| true).await;
+            destroyed.map_err(io::Error::other)?;
             self.disk.as_ref().map_or(Ok(()), DiskLayout::erase)
         })
     }

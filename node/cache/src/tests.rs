@@ -176,6 +176,17 @@ async fn erased_blocks_leave_the_disk_and_the_cache_stays_usable() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn erasure_frees_the_whole_memory_tier() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = filled(&options(dir.path()), 64).await;
+    let _being_read = cache.blocks.memory().get(&63).unwrap();
+    cache.erase().await.unwrap();
+    assert_eq!(cache.size_bytes(CacheTier::Memory), 0);
+    cache.flush().await;
+    assert!(!(0..64).any(|key| cache.contains(key)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn later_blocks_do_not_bring_erased_bytes_back() {
     let dir = tempfile::tempdir().unwrap();
     let cache = filled(&options(dir.path()), 0).await;
