@@ -3,8 +3,8 @@ apiVersion: v2
 name: oteld
 description: A replicated store for OpenTelemetry metrics, logs and traces
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.2.0
+appVersion: 0.2.0
 # The `sleep` action of the fronts' preStop hook needs 1.30.
 kubeVersion: ">=1.30.0-0"
 keywords: [opentelemetry, metrics, logs, traces]
