@@ -13,6 +13,8 @@ from harness import ROOT, Servers, attempt, expect_failure, guide_blocks, requir
 from sender import Endpoint, Sender
 
 IMAGE = "registry.example.com/oteld"
+# The guide upgrades to this tag.
+UPGRADED_IMAGE = f"{IMAGE}:0.2.1"
 KUBECTL = "kubectl -n telemetry"
 UPGRADE = "helm -n telemetry upgrade oteld docker/helm/oteld --reset-then-reuse-values"
 ONE_SMALL_MACHINE = """
@@ -75,7 +77,7 @@ def an_upgrade_replaces_every_pod():
     follow("Upgrade")
     wait_until_healthy()
     assert not before & pod_ids()
-    assert {pod["spec"]["containers"][0]["image"] for pod in pods()} == {f"{IMAGE}:0.1.1"}
+    assert {pod["spec"]["containers"][0]["image"] for pod in pods()} == {UPGRADED_IMAGE}
 
 
 def storage_scales_up_without_restarts():
@@ -246,7 +248,8 @@ def main():
         api_server.start(servers)
         kubelet.start(servers)
         # Both tags have the same binaries; node/tests/cluster tests upgrades between versions.
-        kubelet.import_oteld([f"{IMAGE}:0.1.0", f"{IMAGE}:0.1.1"])
+        version = run("oteld --version").split()[1]
+        kubelet.import_oteld([f"{IMAGE}:{version}", UPGRADED_IMAGE])
         kubelet.create_volumes(kubelet.NODE, 5)
         try:
             follow_guide()
