@@ -30,6 +30,10 @@ const AGE_PER_MERGED_SECOND: u64 = 8;
 /// If the lists of all tenants have more changes than this, they are replaced by lists that apply to every tenant.
 const CHANGES_MAX: usize = 1 << 19;
 
+/// The list of a tenant that has not written for this long is merged into the one that applies to every tenant. Its changes
+/// are too old to matter to most readers, and the tenant may never return.
+const IDLE_SECONDS: u64 = 86_400;
+
 /// A superset of some shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ShardMask(u64);
@@ -95,6 +99,10 @@ impl ChangeList {
         }
     }
 
+    fn is_idle(&self, now_second: u64) -> bool {
+        self.0.iter().all(|change| change.written_second + IDLE_SECONDS <= now_second)
+    }
+
     fn merge_neighbours(&mut self, now_second: u64, tolerance: u64) {
         self.0.dedup_by(|later, earlier| {
             let union = earlier.union(*later);
@@ -119,6 +127,8 @@ struct Lists {
     /// The total length of `of_tenants`.
     len: usize,
     of_everyone: BTreeMap<Signal, ChangeList>,
+    /// When idle tenants were last looked for, in Unix seconds.
+    swept_second: u64,
 }
 
 impl ChangeLog {
@@ -162,16 +172,27 @@ impl ChangeLog {
 
 impl Lists {
     fn add(&mut self, signal: Signal, tenant: &Tenant, changes: Vec<Change>) {
+        let now_second = changes.last().map_or(self.swept_second, |change| change.written_second);
         let list = self.of_tenants.entry((signal, tenant.clone())).or_default();
         self.len -= list.0.len();
         changes.into_iter().for_each(|change| list.push(change));
         self.len += list.0.len();
         if self.len > bound("all changes", CHANGES_MAX) {
-            self.len = 0;
-            for ((signal, _), list) in BTreeMap::from_iter(std::mem::take(&mut self.of_tenants)) {
-                let everyone = self.of_everyone.entry(signal).or_default();
-                list.0.into_iter().for_each(|change| everyone.push(change));
-            }
+            self.share(|_| true);
+        } else if now_second.abs_diff(self.swept_second) >= IDLE_SECONDS {
+            self.swept_second = now_second;
+            self.share(|list| list.is_idle(now_second));
+        }
+    }
+
+    /// Moves the selected lists of tenants to those that apply to every tenant.
+    fn share(&mut self, is_selected: impl Fn(&ChangeList) -> bool) {
+        for ((signal, _), list) in
+            BTreeMap::from_iter(self.of_tenants.extract_if(|_, list| is_selected(list)))
+        {
+            self.len -= list.0.len();
+            let everyone = self.of_everyone.entry(signal).or_default();
+            list.0.into_iter().for_each(|change| everyone.push(change));
         }
     }
 }
@@ -265,6 +286,26 @@ mod tests {
         }
         assert_eq!(since(&log, 0, &Tenant::new("other"), 0), []);
         assert_eq!(since(&log, 0, &tenant, 1), []);
+    }
+
+    #[test]
+    fn departed_tenants_are_forgotten_but_their_changes_are_not() {
+        let log = ChangeLog::default();
+        let guest = |day: u64| Tenant::new(&day.to_string());
+        for day in 1..=2000 {
+            let now = day * IDLE_SECONDS;
+            log.0.lock().add(Signal::Logs, &guest(day), vec![change(now, 0, day, now)]);
+            assert_eq!(since(&log, day - 1, &Tenant::new("other"), 0), [], "a recent reader is not affected");
+        }
+        assert_eq!(log.0.lock().of_tenants.len(), 1);
+        assert_eq!(log.0.lock().len, 1);
+        for day in 1..=2000 {
+            assert!(
+                since(&log, day - 1, &guest(day), 0)
+                    .iter()
+                    .any(|range| range.contains(&(day * IDLE_SECONDS)))
+            );
+        }
     }
 
     #[test]
