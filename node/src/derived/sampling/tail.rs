@@ -41,7 +41,29 @@ pub(crate) struct Progress {
     waited_rounds: u32,
     /// The last failure, and the remaining rounds of its backoff. Each attempt writes its copies again.
     failure: Option<(QueryError, u32)>,
+    /// The backoff after the next failure.
     backoff_rounds: u32,
+}
+
+impl Progress {
+    /// Counts a round of the backoff. Returns false if none is left.
+    fn skips_round(&mut self) -> bool {
+        let Some((_, remaining @ 1..)) = &mut self.failure else { return false };
+        *remaining -= 1;
+        true
+    }
+
+    fn record_failure(&mut self, error: QueryError) {
+        self.failure = Some((error, self.backoff_rounds));
+        self.backoff_rounds = WAIT_ROUNDS_MAX.min(2 * self.backoff_rounds + 1);
+    }
+
+    /// Also called for each sampled window. A turn with a long backlog can end in a failure although it made progress, and
+    /// a growing backoff would then add to the backlog.
+    fn record_success(&mut self) {
+        self.failure = None;
+        self.backoff_rounds = 0;
+    }
 }
 
 /// The job that applies the tail policies.
@@ -79,17 +101,17 @@ impl PeriodicJob for TailSampling {
         let turns = schedule.round(listing, ROUND_BUDGET, |name| state.tail_sampling_due(name));
         for mut turn in turns {
             let tenant = turn.tenant.clone();
-            let Progress { waited_rounds, failure, backoff_rounds } = turn.progress();
-            if let Some((_, remaining @ 1..)) = failure {
-                *remaining -= 1;
+            let progress = turn.progress();
+            if progress.skips_round() {
                 turn.finish(false);
                 continue;
             }
-            let sampled = self.0.sample_tenant(&tenant, waited_rounds).await;
+            let sampled = self.0.sample_tenant(&tenant, progress).await;
             let is_done = sampled == Ok(true);
-            *failure = sampled.err().map(|error| (error, *backoff_rounds));
-            *backoff_rounds =
-                if failure.is_some() { WAIT_ROUNDS_MAX.min(2 * *backoff_rounds + 1) } else { 0 };
+            match sampled {
+                Ok(_) => progress.record_success(),
+                Err(error) => progress.record_failure(error),
+            }
             turn.finish(is_done);
         }
         let failure = schedule.progress().find_map(|progress| progress.failure.clone());
@@ -99,22 +121,22 @@ impl PeriodicJob for TailSampling {
 
 impl SamplingTasks {
     /// Samples the due windows. Returns whether none is left.
-    async fn sample_tenant(&self, tenant: &Tenant, waited_rounds: &mut u32) -> Result<bool, QueryError> {
+    async fn sample_tenant(&self, tenant: &Tenant, progress: &mut Progress) -> Result<bool, QueryError> {
         let state = self.view.state();
         let deadline = Instant::now() + TENANT_BUDGET;
         let signal = Signal::Traces;
         let mut due = state.tail_sampling_due(&tenant.0);
         let Some(policy) = state.sampling_policy(&tenant.0).tail.filter(|_| !due.is_empty()) else {
-            *waited_rounds = 0;
+            progress.waited_rounds = 0;
             return Ok(true);
         };
         let sources =
             self.data.query(tenant, VersionsRequest { signal, time_unix_nano: due.clone() }).await?.0;
         let idle_since = self.data.now_unix_nanos().saturating_sub(self.interval.as_nanos() as u64);
-        if *waited_rounds < WAIT_ROUNDS_MAX
+        if progress.waited_rounds < WAIT_ROUNDS_MAX
             && sources.iter().any(|source| source.modified_unix_nano > idle_since)
         {
-            *waited_rounds += 1;
+            progress.waited_rounds += 1;
             return Ok(false);
         }
         let mut next_unix_nano = state.storage_floor(&tenant.0, signal);
@@ -123,7 +145,7 @@ impl SamplingTasks {
             let source = sources.iter().find(|source| source.last_unix_nano >= next_unix_nano);
             let window = source.map(|source| Window::of(source.first_unix_nano.max(next_unix_nano)));
             let Some(window) = window.filter(|window| window.end_unix_nano() <= due.end) else {
-                *waited_rounds = 0;
+                progress.waited_rounds = 0;
                 return Ok(true);
             };
             next_unix_nano = window.end_unix_nano();
@@ -135,6 +157,7 @@ impl SamplingTasks {
             if !self.commit(advance).await? {
                 break;
             }
+            progress.record_success();
             due.start = next_unix_nano;
             let TailCounts { kept_spans, dropped_spans, .. } = counts;
             self.counters.tail_dropped_spans.fetch_add(dropped_spans, Ordering::Relaxed);
@@ -226,5 +249,24 @@ impl SamplingTasks {
     async fn write_spans(&self, tenant: &Tenant, spans: Vec<SpanRow>) -> Result<(), QueryError> {
         let sizes = Vec::from_iter(spans.iter().map(SpanRow::memory_bytes));
         self.data.write_all(tenant, spans.into_iter().zip(sizes), Rows::Traces).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of rounds that the failure skips.
+    fn fail(progress: &mut Progress) -> usize {
+        progress.record_failure(QueryError::new(QueryErrorKind::Unavailable, "no quorum"));
+        std::iter::repeat_with(|| progress.skips_round()).take_while(|skips| *skips).count()
+    }
+
+    #[test]
+    fn backoff_grows_only_without_progress() {
+        let mut progress = Progress::default();
+        assert_eq!([(); 8].map(|()| fail(&mut progress)), [0, 1, 3, 7, 15, 31, 60, 60]);
+        progress.record_success();
+        assert_eq!([(); 2].map(|()| fail(&mut progress)), [0, 1]);
     }
 }
