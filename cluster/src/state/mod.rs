@@ -216,6 +216,11 @@ impl ClusterState {
         self.nodes.iter().find(|(_, node)| node.replica == Some(replica)).map(|(id, node)| (*id, node))
     }
 
+    /// Returns the zone of a node; `None` if the node has none, or is unknown.
+    pub fn zone_of(&self, node: NodeId) -> Option<&str> {
+        self.nodes.get(&node)?.zone.as_deref()
+    }
+
     /// Looks up a shard in the shard map.
     pub fn shard(&self, shard: Shard) -> Option<&ShardEntry> {
         self.shards.get(shard.0 as usize)

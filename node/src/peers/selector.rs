@@ -16,7 +16,7 @@ use crate::peers::distances::ZoneDistances;
 /// How long a node is avoided after a request to it failed or lost to a hedge.
 const SUSPECT_DURATION: Duration = Duration::from_secs(5);
 
-/// The duration doubles while a node keeps losing to hedges, because each new trial delays a query.
+/// While a node keeps losing to hedges, each suspicion of it lasts twice as long, because each new trial delays a query.
 const SUSPECT_DURATION_MAX: Duration = Duration::from_secs(20);
 
 /// A node is reported as slow after losing to hedges in this many successive periods of suspicion, while each loss
@@ -156,7 +156,7 @@ impl ReplicaSelector {
 
     pub fn rank(&self, node: NodeId) -> Rank {
         let cluster = self.view.state();
-        let zone = cluster.nodes.get(&node).and_then(|node| node.zone.as_deref());
+        let zone = cluster.zone_of(node);
         let is_other_zone = zone != self.zone.as_deref();
         let distance = zone.filter(|_| is_other_zone).map_or(0, |zone| self.distances.distance(zone));
         let penalty = if is_other_zone && self.zone.is_some() { OTHER_ZONE_LOAD } else { 0 };

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, majority};
@@ -31,6 +31,10 @@ use crate::storage::replication::pacing::Pacer;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), RETRY_BACKOFF_MAX);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
+/// A group is failing after this many failed rounds in a row. A single round can fail merely because a move changed the
+/// epoch of one of its shards.
+const FAILED_ROUNDS_MIN: u32 = 2;
+
 /// The interval at which the cleanup of abandoned catch-ups checks whether another one may resume them.
 const CLEANUP_POLL: Duration = Duration::from_secs(1);
 
@@ -52,17 +56,21 @@ struct FetchGroup {
     is_joining: bool,
     stop: CancellationToken,
     state: Arc<Mutex<GroupState>>,
-    /// Whether the group is lagging: true for shards that were not tailed yet, and if the last two rounds
-    /// failed or the last one left entries to fetch.
+    /// Whether the group is lagging: true for shards that were not tailed yet, and if the group is failing
+    /// or its last round left entries to fetch.
     behind: Arc<AtomicBool>,
-    /// Whether the last two rounds failed.
-    failing: Arc<AtomicBool>,
+    /// The number of rounds that have failed since the last successful one.
+    failed_rounds: Arc<AtomicU32>,
 }
 
 impl FetchGroup {
+    fn is_failing(&self) -> bool {
+        self.failed_rounds.load(Ordering::Relaxed) >= FAILED_ROUNDS_MIN
+    }
+
     /// Returns whether the group is making the first copy of its shards.
     fn is_copying(&self) -> bool {
-        self.is_joining && self.behind.load(Ordering::Relaxed) && !self.failing.load(Ordering::Relaxed)
+        self.is_joining && self.behind.load(Ordering::Relaxed) && !self.is_failing()
     }
 }
 
@@ -252,12 +260,10 @@ impl Fetchers {
         let mut wanted: BTreeMap<ReplicaId, (NodeId, Memberships)> = BTreeMap::new();
         let mut joining = BTreeSet::new();
         let cluster = self.view.state();
-        let zone_of = |node: NodeId| cluster.nodes.get(&node).and_then(|node| node.zone.as_deref());
-        let mut own_zone = None;
+        let own_zone = cluster.node_by_replica(me).and_then(|(node, _)| cluster.zone_of(node));
         for (&shard, entry) in self.fence.shard_configs().iter() {
             let members = entry.members();
             let Some(own) = members.iter().find(|member| member.replica == me) else { continue };
-            own_zone = zone_of(own.node);
             joining.extend(entry.is_joining(me).then_some(shard));
             for member in members.iter().filter(|member| member.replica != me) {
                 let shared = wanted.entry(member.replica).or_insert((member.node, Memberships::new()));
@@ -280,7 +286,7 @@ impl Fetchers {
         for (replica, (node, shards)) in wanted {
             let new_peer = || Peer { node, is_in_own_zone: false, groups: Vec::new() };
             let peer = peers.entry(replica).or_insert_with(new_peer);
-            peer.is_in_own_zone = own_zone.is_some() && zone_of(node) == own_zone;
+            peer.is_in_own_zone = own_zone.is_some() && cluster.zone_of(node) == own_zone;
             let running: Vec<_> = peer
                 .groups
                 .iter()
@@ -320,8 +326,14 @@ impl Fetchers {
         let stop = CancellationToken::new();
         let state = Arc::new(Mutex::new(if is_behind { GroupState::New } else { GroupState::CaughtUp }));
         let behind = Arc::new(is_behind.into());
-        let group =
-            FetchGroup { shards, is_joining, stop: stop.clone(), state, behind, failing: Arc::default() };
+        let group = FetchGroup {
+            shards,
+            is_joining,
+            stop: stop.clone(),
+            state,
+            behind,
+            failed_rounds: Arc::default(),
+        };
         let fetchers = self.clone();
         let task_group = group.clone();
         self.env.tasks.spawn(async move {
@@ -333,7 +345,6 @@ impl Fetchers {
     async fn run_group(&self, replica: ReplicaId, node: NodeId, group: FetchGroup) {
         let mut backoff = RETRY_BACKOFF;
         let mut said_lost = false;
-        let mut has_failed = false;
         // A replica that lost data no longer serves requests, so it need not replicate.
         while self.store.lost().is_none() {
             while yields_to_own_zone(&self.peers.read(), replica, &group) {
@@ -343,8 +354,7 @@ impl Fetchers {
                 Ok(progress) => {
                     self.record(&group, progress);
                     backoff.reset();
-                    has_failed = false;
-                    group.failing.store(false, Ordering::Relaxed);
+                    group.failed_rounds.store(0, Ordering::Relaxed);
                     if progress == Progress::CaughtUp {
                         self.pacer
                             .pause(
@@ -356,10 +366,9 @@ impl Fetchers {
                     }
                 }
                 Err(error) => {
-                    // A single round can fail merely because a move changed the epoch of one of its shards.
-                    if std::mem::replace(&mut has_failed, true) {
+                    group.failed_rounds.fetch_add(1, Ordering::Relaxed);
+                    if group.is_failing() {
                         self.set_behind(&group, true);
-                        group.failing.store(true, Ordering::Relaxed);
                     }
                     if let FetchError::Refused(refusal) = &error {
                         self.learn_from(refusal).await;
@@ -469,13 +478,13 @@ mod tests {
             stop: CancellationToken::new(),
             state: Arc::default(),
             behind: Arc::new(true.into()),
-            failing: Arc::default(),
+            failed_rounds: Arc::default(),
         }
     }
 
     #[test]
     fn other_zones_wait_only_for_a_working_copy_of_their_shards() {
-        let failing = FetchGroup { failing: Arc::new(true.into()), ..copying(0) };
+        let failing = FetchGroup { failed_rounds: Arc::new(FAILED_ROUNDS_MIN.into()), ..copying(0) };
         let finished = FetchGroup { behind: Arc::default(), ..copying(0) };
         let established = FetchGroup { is_joining: false, ..copying(0) };
         for (case, local, remote, expected) in [
