@@ -267,6 +267,29 @@ mod tests {
             }
             prop_assert_eq!(since(&log, rows.len() as u64, &tenant, 0), []);
         }
+
+        /// The clock jumps in both directions, so tenants become idle and return.
+        #[test]
+        fn changes_of_idle_tenants_cover_every_row(
+            rows in prop::collection::vec(
+                (0..20_u32, 0..1_000_000_u64, 0..200_u32, -20_000..40_000_i64),
+                1500,
+            ),
+        ) {
+            let log = ChangeLog::default();
+            let tenant = |number: &u32| Tenant::new(&number.to_string());
+            let mut clock = 0_u64;
+            for (sequence, (number, second, shard, jump)) in (1..).zip(&rows) {
+                clock = clock.saturating_add_signed(*jump);
+                log.0.lock().add(Signal::Logs, &tenant(number), vec![change(*second, *shard, sequence, clock)]);
+            }
+            prop_assert!(!log.0.lock().of_everyone.is_empty(), "no tenant was idle");
+            for (earlier, (number, second, shard, _)) in (0..).zip(&rows) {
+                prop_assert!(since(&log, earlier, &tenant(number), *shard).iter().any(|range| range.contains(second)));
+            }
+            let lists = log.0.lock();
+            prop_assert_eq!(lists.len, lists.of_tenants.values().map(|list| list.0.len()).sum::<usize>());
+        }
     }
 
     #[test]
