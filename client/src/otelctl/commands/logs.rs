@@ -99,9 +99,11 @@ impl LogsArguments {
     }
 }
 
-/// Restores the quotes that the shell has removed from a phrase or a value.
+/// Restores the quotes that the shell has removed from a phrase or a value. If every word has a key, the user has quoted a
+/// whole search instead.
 fn as_term(argument: &str) -> String {
-    if argument.contains('"') || !argument.contains(' ') {
+    let has_key = |word: &str| word.split_once(':').is_some_and(|(_, value)| !value.is_empty());
+    if argument.contains('"') || !argument.contains(' ') || argument.split(' ').all(has_key) {
         return argument.to_owned();
     }
     let is_key = |(key, value): &(&str, &str)| !key.contains(' ') && !value.starts_with(' ');
@@ -391,5 +393,11 @@ mod tests {
         let arguments = ["a b", "-a b", "-key:a b", "Error: a", "a \"b c\"", "key:*"];
         let expected = ["\"a b\"", "-\"a b\"", "-key:\"a b\"", "\"Error: a\"", "a \"b c\"", "key:*"];
         assert_eq!(arguments.map(as_term), expected);
+    }
+
+    #[test]
+    fn an_argument_of_several_fields_is_a_search() {
+        assert_eq!(as_term("service:cart -level:info"), "service:cart -level:info");
+        assert_eq!(as_term("reason:no route to db:5432"), "reason:\"no route to db:5432\"");
     }
 }
