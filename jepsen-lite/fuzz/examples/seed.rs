@@ -154,7 +154,7 @@ fn compressed_bodies(add: AddSeed<'_>) {
     }
 }
 
-/// Adds the golden leaf requests and one that builds rollups, the replies to them, and the blocks in these.
+/// Adds the golden leaf requests and replies, and some rollup blocks.
 fn leaf_messages_and_blocks(add: AddSeed<'_>) {
     let tenant = Tenant::default();
     let Rows::Metrics(mut points) = dataset::rows(Signal::Metrics, 1, 16) else { unreachable!() };
@@ -166,11 +166,7 @@ fn leaf_messages_and_blocks(add: AddSeed<'_>) {
         }
     }
     let mut rows = RowSet::default();
-    for of_signal in
-        [Rows::Metrics(points), dataset::rows(Signal::Traces, 1, 8), dataset::log_rows(&dataset::LINES)]
-    {
-        rows.add(&tenant, Shard(0), of_signal);
-    }
+    rows.add(&tenant, Shard(0), Rows::Metrics(points));
     let build = BuildRequest {
         windows: Day::of(Window::of(dataset::TIME_UNIX_NANO.start)).windows(),
         shard: Shard(0),
@@ -178,19 +174,14 @@ fn leaf_messages_and_blocks(add: AddSeed<'_>) {
         slices: 1,
         resolutions: vec![Resolution::Hour],
     };
-    let golden = files(Path::new("node/query/tests/golden"), "");
-    let golden = golden.iter().filter_map(|bytes| LeafRequest::decode(bytes).ok());
-    for request in golden.chain([LeafRequest::Rollups(build)]) {
-        let reply = query::reply_to(&request, &rows).expect("a valid request");
-        add("leaf", &request.encode().expect("a serializable request"));
-        add("leaf", &reply.encode().expect("a serializable reply"));
-        let LeafReply::Rollups(blocks) = reply else { continue };
-        for (row, _) in blocks.rows(&tenant, Resolution::Hour) {
-            if let AnyValue::Bytes(block) = &row.point.exemplars[0].filtered_attributes.0[0].1 {
-                add("rollup_block", block);
-            }
+    let reply = query::reply_to(&LeafRequest::Rollups(build), &rows).expect("a valid request");
+    let LeafReply::Rollups(blocks) = reply else { unreachable!() };
+    for (row, _) in blocks.rows(&tenant, Resolution::Hour) {
+        if let AnyValue::Bytes(block) = &row.point.exemplars[0].filtered_attributes.0[0].1 {
+            add("rollup_block", block);
         }
     }
+    files(Path::new("node/query/tests/golden"), "").iter().for_each(|bytes| add("leaf", bytes));
 }
 
 /// Adds the sample manifest of the client's tests, without and with its checksum.
