@@ -16,7 +16,7 @@ mod mover;
 mod agree;
 mod health;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
@@ -34,7 +34,7 @@ use self::grpc::GrpcClient;
 pub use self::lost_responses::LostResponses;
 use crate::history::recorder::Recorder;
 use crate::timeline::Timeline;
-use crate::workload::item::{Run, Signal, TENANT_WRITERS};
+use crate::workload::item::{Run, SLOTS, Signal, TENANT_WRITERS};
 use crate::workload::request::Block;
 
 /// A front node's name and listen addresses (`host:port`).
@@ -77,7 +77,8 @@ pub enum DerivedData {
     Off,
     /// Workloads of a fixed size, which need the simulation's clock and short intervals.
     Simulated,
-    /// Workloads that keep the jobs of a real cluster busy for this long.
+    /// Workloads that keep the jobs of a real cluster busy for this long. Old items expire, which requires that each
+    /// [`Plan::cell`] covers exactly one window.
     Continuous(Duration),
     /// Instead of these, simulated tenants with retention periods, rules, size limits and deletions.
     Policies,
@@ -99,7 +100,7 @@ pub struct Plan {
     /// Delay between a reader's queries, in milliseconds.
     pub read_pause_ms: Range<u64>,
     /// Number of consecutive items per writer that one read covers. A multiple of
-    /// [`crate::workload::item::SLOTS`].
+    /// [`SLOTS`].
     pub cell: u64,
     /// Number of sessions that read and update metadata registers.
     pub meta_sessions: u32,
@@ -119,6 +120,8 @@ pub struct Plan {
     pub burst_every: usize,
     /// Expected retention floor throughout the run, in Unix nanoseconds. 0 if retention is unlimited.
     pub floor_unix_nano: u64,
+    /// How long before the start of the run the event time of the first item is, in nanoseconds.
+    pub backdated_nanos: u64,
     pub derived_data: DerivedData,
     /// Maximum request size configured on the front nodes (`ingest.request_bytes_max`).
     pub request_bytes_max: u64,
@@ -178,6 +181,8 @@ struct Shared {
     calls: GrpcClient,
     /// Next unused sequence number, by signal and writer.
     ends: RefCell<BTreeMap<(Signal, u32), u64>>,
+    /// Items with lower sequence numbers have had their final reads, and may expire. A multiple of [`Plan::cell`].
+    first_retained: Cell<u64>,
     /// A random sample of the requests acknowledged during the run.
     acknowledged: RefCell<Vec<Block>>,
     inspect: Option<Inspect>,
@@ -239,6 +244,7 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
         pool,
         calls,
         ends,
+        first_retained: Cell::new(0),
         acknowledged,
         inspect,
         lost_responses,
@@ -300,8 +306,10 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
             failures.extend(write::fresh(&shared, writer, deadline).await);
         }
     }
-    let session = shared.plan.readers;
-    failures.extend(read::final_reads(&shared, session, deadline).await);
+    for signal in Signal::ALL {
+        let sequences = shared.first_retained.get()..shared.end(signal).next_multiple_of(SLOTS);
+        failures.extend(read::final_reads(&shared, signal, sequences, deadline).await);
+    }
     failures.extend(agree::compare(&shared).await);
     if failures.is_empty() {
         failures.extend(health::until_healthy(&shared).await);
@@ -312,6 +320,11 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
 impl Shared {
     fn phase(&self) -> Phase {
         *self.phase.borrow()
+    }
+
+    /// Returns the time at which the run began, in Unix nanoseconds.
+    fn begun_unix_nano(&self) -> u64 {
+        self.run.start_unix_nano + self.plan.backdated_nanos
     }
 
     /// Allocates a writer's next `count` sequence numbers.
@@ -327,6 +340,15 @@ impl Shared {
     fn end(&self, signal: Signal) -> u64 {
         let ends = self.ends.borrow();
         ends.iter().filter(|((of, _), _)| *of == signal).map(|(_, end)| *end).max().unwrap_or(0)
+    }
+
+    /// Returns the lowest sequence number that some writer has not used for some signal.
+    fn least_end(&self) -> u64 {
+        let ends = self.ends.borrow();
+        let keys = Signal::ALL
+            .into_iter()
+            .flat_map(|signal| (0..self.plan.writers).map(move |writer| (signal, writer)));
+        keys.map(|key| ends.get(&key).copied().unwrap_or(0)).min().unwrap_or(0)
     }
 
     /// Adds an acknowledged request to the random sample kept for resending later. Returns the request it

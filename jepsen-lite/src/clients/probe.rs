@@ -95,7 +95,7 @@ fn text_under(key: &str, version: usize) -> String {
 /// Whether the log record with `text` is stored exactly once. `None` if no non-partial response arrives in
 /// time.
 async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
-    let path = shared.run.count_noise(text);
+    let path = shared.run.count_noise(text, shared.begun_unix_nano());
     let deadline = Instant::now() + shared.plan.recover_max;
     while Instant::now() < deadline {
         let address = &shared.targets.fronts[shared.some_front()].query;
@@ -114,7 +114,7 @@ async fn is_stored(shared: &Rc<Shared>, text: &str) -> Option<bool> {
 /// Builds a log request with idempotency key `key` and a body that depends on `version`. Used to check that
 /// reusing a key with a different body is rejected instead of being dropped as a retry.
 fn used_key(shared: &Shared, key: &str, version: usize) -> ProbeRequest {
-    let body = noise(&text_under(key, version), shared.run.start_unix_nano);
+    let body = noise(&text_under(key, version), shared.begun_unix_nano());
     let request = post("/v1/logs", PROTOBUF).header("idempotency-key", key);
     ProbeRequest {
         kind: "another body under a used idempotency key",
@@ -239,7 +239,7 @@ pub(super) fn noise(body: &str, time_unix_nano: u64) -> Vec<u8> {
 async fn burst(shared: &Rc<Shared>) {
     let size = shared.plan.request_bytes_max as usize / 2;
     let requests = (0..BURST).map(|number| {
-        let body = noise(&format!("{number:016} ").repeat(size / 17), shared.run.start_unix_nano);
+        let body = noise(&format!("{number:016} ").repeat(size / 17), shared.begun_unix_nano());
         let kind = "burst";
         let expect = &[200, 503][..];
         let request = post("/v1/logs", PROTOBUF);

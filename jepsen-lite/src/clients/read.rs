@@ -1,5 +1,6 @@
 //! Readers: searches, counts and trace lookups during faults, and end-of-run reads of all written data.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::exchange::ReadError;
 use super::{Phase, Shared};
 use crate::history::event::{Count, CountOf, Event, Read, ReadApi, Scope};
 use crate::workload::answer::{of_count, of_search, of_trace};
-use crate::workload::item::{Item, SLOTS, Signal, tenant_of};
+use crate::workload::item::{Item, Signal, tenant_of};
 use crate::workload::query::trace_scope;
 
 /// Delay before retrying an end-of-run read.
@@ -51,14 +52,17 @@ fn failed(shared: &Shared, session: u32, signal: Signal, scope: Scope, invoked_u
     Read { session, signal, scope, invoked_us, completed_us, partial: true, failed: true, ..Read::default() }
 }
 
-/// Reads all written data, retrying each range until its response is complete. Returns the liveness failures.
-pub(super) async fn final_reads(shared: &Rc<Shared>, session: u32, deadline: Instant) -> Vec<String> {
+/// Reads `sequences` of all writers, retrying each range until its response is complete. Returns the liveness failures.
+pub(super) async fn final_reads(
+    shared: &Shared,
+    signal: Signal,
+    sequences: Range<u64>,
+    deadline: Instant,
+) -> Vec<String> {
+    let session = shared.plan.readers;
     let mut failures = Vec::new();
-    for (signal, writers) in
-        Signal::ALL.into_iter().flat_map(|signal| shared.tenants().into_iter().map(move |w| (signal, w)))
-    {
-        let mut from = 0;
-        let end = shared.end(signal).next_multiple_of(SLOTS);
+    for writers in shared.tenants() {
+        let Range { start: mut from, end } = sequences;
         while from < end {
             let to = (from + shared.plan.cell).min(end);
             let scope = Scope { writers: writers.clone(), from, to };
@@ -79,7 +83,7 @@ pub(super) async fn final_reads(shared: &Rc<Shared>, session: u32, deadline: Ins
 }
 
 async fn until_complete(
-    shared: &Rc<Shared>,
+    shared: &Shared,
     session: u32,
     signal: Signal,
     scope: Scope,
@@ -115,7 +119,7 @@ fn some_cell(shared: &Shared, signal: Signal) -> Option<Scope> {
     let cells = end.div_ceil(cell);
     let newest = cells.checked_sub(1)?;
     let which = match shared.env.random.in_range(0..3) {
-        0 => shared.env.random.in_range(0..cells),
+        0 => shared.env.random.in_range(shared.first_retained.get() / cell..cells),
         _ => newest,
     };
     let tenants = shared.tenants();
@@ -140,7 +144,7 @@ fn cell_of(shared: &Shared, signal: Signal, scope: &Scope) -> Scope {
 
 /// Reads the items in `scope` and records the result. Returns whether the response was partial.
 async fn search(
-    shared: &Rc<Shared>,
+    shared: &Shared,
     session: u32,
     signal: Signal,
     scope: Scope,
@@ -168,7 +172,8 @@ async fn one_trace(shared: &Rc<Shared>, session: u32) -> Result<(), ReadError> {
         return Ok(());
     }
     let writer = shared.env.random.in_range(0..u64::from(shared.plan.writers)) as u32;
-    let trace = Item { writer, sequence: shared.env.random.in_range(0..end) }.trace();
+    let trace =
+        Item { writer, sequence: shared.env.random.in_range(shared.first_retained.get()..end) }.trace();
     let path = shared.run.trace_by_id(writer, trace);
     let scope = trace_scope(writer, trace);
     let mut read =

@@ -163,7 +163,8 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
 /// in the history.
 async fn follow(shared: &Shared, block: &Block, front: usize) {
     let earlier = shared.exchange_acknowledged(block);
-    let block = earlier.as_ref().filter(|_| shared.one_in(2)).unwrap_or(block);
+    let is_retained = |block: &Block| block.sequences.start >= shared.first_retained.get();
+    let block = earlier.as_ref().filter(|earlier| shared.one_in(2) && is_retained(earlier)).unwrap_or(block);
     if is_idempotent(block) && shared.one_in(RESEND_ONE_IN) {
         // Mimics a client that crashed before recording the response.
         let invoked_us = shared.timeline.now_us();

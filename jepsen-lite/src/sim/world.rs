@@ -181,6 +181,7 @@ fn plan() -> Plan {
         probes: true,
         burst_every: 8,
         floor_unix_nano: 0,
+        backdated_nanos: 0,
         derived_data: DerivedData::Off,
         request_bytes_max: REQUEST_BYTES_MAX,
         write_timeout: Duration::from_secs(4),

@@ -82,12 +82,12 @@ impl Run {
         format!("/loki/api/v1/query_range?query={query}&start={start}&end={end}&step={width_ms}ms")
     }
 
-    /// Returns the URL of a LogQL query that counts the log records containing `text`. Used to check whether
+    /// Returns the URL of a LogQL query that counts the log records of that time containing `text`. Used to check whether
     /// a request with a reused idempotency key was stored.
-    pub fn count_noise(self, text: &str) -> String {
+    pub fn count_noise(self, text: &str, time_unix_nano: u64) -> String {
         let query = format!("sum(count_over_time({{service_name=\"unknown_service\"}} |= `{text}` [1s]))");
         // In nanoseconds, with a range that is open on the left.
-        format!("/loki/api/v1/query?query={}&time={}", escape(&query), self.start_unix_nano)
+        format!("/loki/api/v1/query?query={}&time={time_unix_nano}", escape(&query))
     }
 
     /// Returns the URL of a LogQL query that lists the retention test's log records within `time` (Unix

@@ -59,6 +59,7 @@ struct RunSetup {
     /// The nodes whose resources must not grow.
     steady_nodes: Vec<String>,
     plan: Plan,
+    begun_unix_nano: u64,
     /// See [`Run::step_ms`].
     step_ms: u64,
     /// An existing directory for the output.
@@ -118,6 +119,7 @@ pub(crate) fn run(options: &RunOptions) -> Result<ExitCode> {
         time,
         steady_nodes: Vec::new(),
         plan: plan(rate),
+        begun_unix_nano: now_unix_nano(),
         step_ms: 1,
         dir,
     })
@@ -232,17 +234,20 @@ fn write(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
+/// Returns the time in whole seconds, which keeps the timestamps of items readable.
+fn now_unix_nano() -> u64 {
+    Env::real().clock.now_unix_nanos() / 1_000_000_000 * 1_000_000_000
+}
+
 fn start(setup: &RunSetup) -> Start {
     let Prepared { tested, topology, kinds, target, .. } = &setup.cluster;
-    // Round to whole seconds to keep item timestamps readable.
-    let start_unix_nano = Env::real().clock.now_unix_nanos() / 1_000_000_000 * 1_000_000_000;
     let roles = [("storage", &topology.storage), ("meta", &topology.meta), ("front", &topology.fronts)];
     let nodes: BTreeMap<String, Vec<String>> =
         roles.into_iter().map(|(role, names)| (role.to_owned(), names.clone())).collect();
     Start {
         format: FORMAT,
         seed: setup.seed,
-        start_unix_nano,
+        start_unix_nano: setup.begun_unix_nano - setup.plan.backdated_nanos,
         driver: target.driver().to_owned(),
         command: setup.command(),
         tested: tested.clone(),

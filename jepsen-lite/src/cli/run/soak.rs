@@ -13,11 +13,12 @@ use jepsen_lite::nemesis::fault::FaultKind;
 use jepsen_lite::nemesis::schedule::sparse_schedule;
 use jepsen_lite::nemesis::topology::Topology;
 use jepsen_lite::workload::item::{SLOTS, Signal};
+use oteld_types::Window;
 
 use super::options::{rate, time};
-use super::{Prepared, RunSetup, Target, conduct, create_dir, dir_path, local, work};
+use super::{Prepared, RunSetup, Target, conduct, create_dir, dir_path, local, now_unix_nano, work};
 
-const ABOUT: &str = "Five nodes run with TLS, tokens, tiering, rollups, tail sampling, rules, deletions and changing series.
+const ABOUT: &str = "Five nodes run with TLS, tokens, retention, tiering, rollups, tail sampling, rules, deletions and changing series.
 The run fails if a guarantee is violated. If it lasts an hour or more, it also fails if memory, open files, threads or
 metadata grow by over 10 % during its second half.
 
@@ -27,6 +28,12 @@ Exit status: 0 valid (all guarantees held), 1 invalid (a guarantee was violated)
 const TIME_MAX: Duration = Duration::from_hours(20);
 
 const REPLICATION_FACTOR: u32 = 3;
+
+/// The items of a writer and signal in one window. Those of a series are a whole number of milliseconds apart.
+const CELL: u64 = 4_000;
+
+/// The last items are at least this much older than the run, so that all of them are tiered.
+const WINDOWS_BEFORE_NOW: u64 = 16;
 
 /// A wrong clock would change the results of the rules.
 const FAULTS: [FaultKind; 10] = {
@@ -113,9 +120,7 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode> {
         // The background jobs of both clusters would keep adding rows.
         checks_restore: false,
     };
-    let plan = plan(rate, time);
-    // Event time follows the clock. Otherwise all spans would be late for one minute, whose statistics would cost ever more.
-    let series = u64::from(plan.writers) * Signal::ALL.len() as u64 * SLOTS;
+    let begun_unix_nano = now_unix_nano();
     conduct(RunSetup {
         schedule: sparse_schedule(seed, &topology, &FAULTS, &steady_nodes, time.as_millis() as u64),
         cluster: Prepared {
@@ -131,13 +136,21 @@ pub(crate) fn soak(options: &SoakOptions) -> Result<ExitCode> {
         seed,
         time,
         dir,
-        plan,
-        step_ms: (series * 1000 / rate).max(1),
+        plan: plan(rate, time, begun_unix_nano),
+        begun_unix_nano,
+        step_ms: Window::NANOS / 1_000_000 / (CELL / SLOTS),
     })
 }
 
-fn plan(rate: u64, time: Duration) -> Plan {
+fn plan(rate: u64, time: Duration, begun_unix_nano: u64) -> Plan {
+    let usual = work::plan(rate);
+    let window_items = CELL * u64::from(usual.writers) * Signal::ALL.len() as u64;
+    // Some writers are faster than others.
+    let windows = (rate * time.as_secs()).div_ceil(window_items) * 5 / 4;
+    let first = Window(Window::of(begun_unix_nano).0 - windows - WINDOWS_BEFORE_NOW);
     Plan {
+        cell: CELL,
+        backdated_nanos: begun_unix_nano - first.start_unix_nano(),
         items_per_request: 1..(rate / 5).clamp(8, 4_000),
         readers: 2,
         read_pause_ms: 1_000..4_000,
@@ -147,6 +160,6 @@ fn plan(rate: u64, time: Duration) -> Plan {
         // Bursts would dominate the resident memory.
         burst_every: 0,
         derived_data: DerivedData::Continuous(time),
-        ..work::plan(rate)
+        ..usual
     }
 }

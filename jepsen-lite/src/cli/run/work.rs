@@ -68,6 +68,7 @@ pub(super) fn plan(rate: u64) -> Plan {
         probes: true,
         burst_every: 24,
         floor_unix_nano: 0,
+        backdated_nanos: 0,
         derived_data: DerivedData::Off,
         request_bytes_max: REQUEST_BYTES_MAX,
         write_timeout: Duration::from_secs(5),

@@ -11,7 +11,7 @@ use oteld_api::rollups::ROLLUPS_PATH;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{LivenessFailure, SERVICES, TODAY};
+use super::{HOUR, LivenessFailure, SERVICES, TODAY};
 use crate::clients::exchange::{HttpResponse, RequestError};
 use crate::clients::{Front, Phase, Shared};
 use crate::history::event::{Breach, Event};
@@ -178,6 +178,11 @@ impl<'a> Client<'a> {
     pub(super) async fn pause(&self) -> bool {
         self.shared.sleep_in_work(PAUSE).await;
         self.shared.phase() == Phase::Work
+    }
+
+    /// Returns the age of the start of a window, rounded down. A policy with that age ends there for the next hour.
+    pub(super) fn hours_since(&self, time_unix_nano: u64) -> u64 {
+        (self.shared.env.clock.now_unix_nanos() - time_unix_nano) / HOUR
     }
 
     /// Writes one point for each of the [`SERVICES`].

@@ -16,14 +16,14 @@ use serde_json::json;
 
 use super::client::{Client, Count, POD_SERIES, Span};
 use super::{
-    DAY, DELETION, LivenessFailure, MINUTE, ROLLUPS, RULES, SAMPLING, SERVICES, deletion, describe_failures,
-    rules,
+    DAY, DELETION, HOUR, LivenessFailure, MINUTE, ROLLUPS, RULES, SAMPLING, SERVICES, deletion,
+    describe_failures, expiry, rules,
 };
 use crate::clients::{Phase, Shared};
 
 const CHURN: &str = "churn";
+const DEFAULT: &str = "default";
 const SECOND: u64 = MINUTE / 60;
-const HOUR: u64 = 60 * MINUTE;
 
 const ROUND: Duration = Duration::from_secs(30);
 /// Erasure flushes the memtables and clears the caches, which should have time to fill.
@@ -44,15 +44,16 @@ pub(in crate::clients) async fn run(shared: &Shared, time: Duration) -> Vec<Stri
     let catch_up_max = shared.plan.recover_max;
     let writes = RefCell::default();
     let client = |tenant| Client::new(shared, &writes, tenant, catch_up_max);
-    let start = shared.run.start_unix_nano;
+    let start = shared.begun_unix_nano();
     let outcomes = tokio::join!(
+        expiry::run(client(DEFAULT)),
         churn(client(CHURN)),
         rollups(Replay::new(client(ROLLUPS), time, ROUND)),
         tail_sampling(Replay::new(client(SAMPLING), time, ROUND)),
         deletions(Replay::new(client(DELETION), time, DELETION_ROUND)),
         evaluate_rules(client(RULES), start..start + time.as_nanos() as u64 + HOUR),
     );
-    describe_failures::<5>(outcomes.into())
+    describe_failures::<6>(outcomes.into())
 }
 
 /// Removes the rules in the end, because replicas that keep receiving samples could not be compared.
@@ -79,7 +80,7 @@ async fn churn(client: Client<'_>) -> Result<(), LivenessFailure> {
 
 async fn rollups(mut replay: Replay<'_>) -> Result<(), LivenessFailure> {
     let client = replay.client;
-    let midnight = (client.shared.run.start_unix_nano / DAY + 1) * DAY;
+    let midnight = (client.shared.begun_unix_nano() / DAY + 1) * DAY;
     let days = (midnight - replay.first.start_unix_nano()) / DAY + 1;
     let query = format!("sum(count_over_time(load%5B{days}d%5D))");
     let count = Count::promql("points according to the rollups", &query, midnight);
@@ -103,7 +104,7 @@ async fn tail_sampling(mut replay: Replay<'_>) -> Result<(), LivenessFailure> {
     let client = replay.client;
     while let Some(window) = replay.next().await {
         replay.write_spans(window).await?;
-        let after_seconds = replay.hours_since(window.end_unix_nano()) * 3600;
+        let after_seconds = client.hours_since(window.end_unix_nano()) * 3600;
         let policy = json!({ "tail": { "after_seconds": after_seconds, "others": { "probability": 0 } } });
         client
             .change(SAMPLING_PATH, json!({ "tenant": client.tenant, "policy": policy, "may_delete": true }))
@@ -148,7 +149,7 @@ impl<'a> Replay<'a> {
     /// Starts early enough to end two days ago.
     fn new(client: Client<'a>, time: Duration, round: Duration) -> Self {
         let rounds_max = time.as_secs() / round.as_secs() + 1;
-        let first = Window(Window::of(client.shared.run.start_unix_nano - 2 * DAY).0 - rounds_max);
+        let first = Window(Window::of(client.shared.begun_unix_nano() - 2 * DAY).0 - rounds_max);
         Replay { client, round, first, rounds: 0, rounds_max }
     }
 
@@ -181,11 +182,6 @@ impl<'a> Replay<'a> {
         self.rounds.min(RETAINED_WINDOWS) * WINDOW_SPANS
     }
 
-    /// Returns the age of the start of a window, rounded down. A policy with that age ends there for the next hour.
-    fn hours_since(&self, time_unix_nano: u64) -> u64 {
-        (self.client.shared.env.clock.now_unix_nanos() - time_unix_nano) / HOUR
-    }
-
     /// Writes the spans of the current window, and lets those of the oldest one expire.
     async fn write_spans(&self, window: Window) -> Result<(), LivenessFailure> {
         let client = self.client;
@@ -195,7 +191,7 @@ impl<'a> Replay<'a> {
             has_failed: number.is_multiple_of(4),
         };
         client.write_spans(&Vec::from_iter((0..WINDOW_SPANS).map(span))).await?;
-        let keep = format!("{}h", self.hours_since(self.retained().start));
+        let keep = format!("{}h", client.hours_since(self.retained().start));
         let change = json!({ "signal": "traces", "keep": keep, "tenant": client.tenant, "may_delete": true });
         client.change(RETENTION_PATH, change).await
     }

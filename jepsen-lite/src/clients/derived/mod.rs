@@ -6,6 +6,7 @@
 mod client;
 pub(super) mod continuous;
 mod deletion;
+mod expiry;
 pub(super) mod policies;
 mod rules;
 mod restored;
@@ -26,7 +27,8 @@ use super::exchange::{HttpResponse, RequestError};
 /// The start of the simulation, which is midnight.
 const TODAY: u64 = SIMULATION_EPOCH_NANOS;
 const MINUTE: u64 = 60_000_000_000;
-const DAY: u64 = 24 * 60 * MINUTE;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
 
 const ROLLUPS: &str = "rollups";
 const STATISTICS: &str = "statistics";
@@ -52,6 +54,8 @@ enum LivenessFailure {
     NotAcknowledged { path: String, last: Result<HttpResponse, RequestError> },
     #[error("cannot read the number of {what}")]
     CountUnreadable { what: &'static str },
+    #[error("cannot read items before they expire: {0}")]
+    ExpiringItemsUnreadable(String),
     #[error("cannot back up: the settings were not acknowledged during the faults")]
     SettingsNotAcknowledged,
     #[error(transparent)]
