@@ -15,10 +15,15 @@ use crate::nemesis::topology::Topology;
 /// bursts to exceed it.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
 
+const ZONES: [&str; 3] = ["a", "b", "c"];
+
 pub(super) fn config(name: &str, shape: &Shape) -> Config {
     let Topology { storage, meta, fronts } = &shape.topology;
     let has = |names: &[String]| names.iter().any(|other| other == name);
     let roles = [(has(fronts), Role::Front), (has(storage), Role::Storage), (has(meta), Role::Meta)];
+    let position =
+        [storage, meta, fronts].into_iter().find_map(|names| names.iter().position(|other| other == name));
+    let zone = position.filter(|_| shape.has_zones).map(|position| ZONES[position % ZONES.len()]);
     let listen = |port: u16| if has(fronts) { format!("0.0.0.0:{port}") } else { String::new() };
     let interval =
         |default| if shape.plan.derived_data == DerivedData::Off { default } else { Duration::from_secs(1) };
@@ -27,7 +32,7 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
             name: name.into(),
             roles: roles.into_iter().filter(|(has, _)| *has).map(|(_, role)| role).collect(),
             data_dir: DATA_DIR.into(),
-            zone: String::new(),
+            zone: zone.unwrap_or_default().to_owned(),
             ..NodeConfig::default()
         },
         listen: ListenConfig {

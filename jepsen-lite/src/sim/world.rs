@@ -58,6 +58,8 @@ pub(super) struct Shape {
     pub(super) topology: Topology,
     pub(super) replication_factor: u32,
     pub(super) shards: u32,
+    /// Whether the nodes of each role are spread over three zones.
+    pub(super) has_zones: bool,
     /// The capacity of each storage node's disk.
     pub(super) disk_bytes: u64,
     pub(super) memtable_bytes_max: u64,
@@ -85,6 +87,7 @@ impl Shape {
             topology,
             replication_factor,
             shards: 8,
+            has_zones: false,
             disk_bytes: DISK_BYTES,
             memtable_bytes_max: 32 << 10,
             wal_keep_bytes: 64 << 10,
@@ -156,6 +159,7 @@ impl Shape {
         let shape = if pick(&[0, 0, 0, 1]) == 1 { shape.kept_for_an_hour() } else { shape };
         Shape {
             shards: pick(&[4, 8, 16]) as u32,
+            has_zones: seed % 4 == 3,
             memtable_bytes_max: pick(&[24 << 10, 96 << 10, 512 << 10]),
             wal_keep_bytes: pick(&[4 << 10, 64 << 10, 1 << 20]),
             work_wait_max: Duration::from_millis(pick(&[0, 5, 60])),
