@@ -159,7 +159,7 @@ impl Shape {
         let shape = if pick(&[0, 0, 0, 1]) == 1 { shape.kept_for_an_hour() } else { shape };
         Shape {
             shards: pick(&[4, 8, 16]) as u32,
-            has_zones: seed % 4 == 3,
+            has_zones: seed % 20 >= 16,
             memtable_bytes_max: pick(&[24 << 10, 96 << 10, 512 << 10]),
             wal_keep_bytes: pick(&[4 << 10, 64 << 10, 1 << 20]),
             work_wait_max: Duration::from_millis(pick(&[0, 5, 60])),
