@@ -181,7 +181,7 @@ struct Shared {
     calls: GrpcClient,
     /// Next unused sequence number, by signal and writer.
     ends: RefCell<BTreeMap<(Signal, u32), u64>>,
-    /// Items with lower sequence numbers have had their final reads, and may expire. A multiple of [`Plan::cell`].
+    /// Items with lower sequence numbers get only their final reads, and then expire. A multiple of [`Plan::cell`].
     first_retained: Cell<u64>,
     /// A random sample of the requests acknowledged during the run.
     acknowledged: RefCell<Vec<Block>>,

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Request;
+use oteld_api::admin::RETENTION_PATH;
 use oteld_api::rollups::ROLLUPS_PATH;
+use oteld_types::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -238,6 +240,18 @@ impl<'a> Client<'a> {
         self.post(path, body, true).await?;
         self.writes.borrow_mut().configured.insert(self.tenant);
         Ok(())
+    }
+
+    /// Lets the rows of `tenant` expire once they are `hours` old.
+    pub(super) async fn set_retention(
+        &self,
+        tenant: &str,
+        signal: Signal,
+        hours: u64,
+    ) -> Result<(), LivenessFailure> {
+        let keep = format!("{hours}h");
+        let change = json!({ "signal": signal.name(), "keep": keep, "tenant": tenant, "may_delete": true });
+        self.change(RETENTION_PATH, change).await
     }
 
     pub(super) fn some_front(&self) -> &Front {

@@ -11,7 +11,7 @@ use oteld_api::admin::deletion::DELETIONS_PATH;
 use oteld_api::admin::sampling::SAMPLING_PATH;
 use oteld_api::admin::{COMPARE_PATH, RETENTION_PATH};
 use oteld_api::rules::CHANGE_RULES_PATH;
-use oteld_types::Window;
+use oteld_types::{Signal, Window};
 use serde_json::json;
 
 use super::client::{Client, Count, POD_SERIES, Span};
@@ -191,8 +191,6 @@ impl<'a> Replay<'a> {
             has_failed: number.is_multiple_of(4),
         };
         client.write_spans(&Vec::from_iter((0..WINDOW_SPANS).map(span))).await?;
-        let keep = format!("{}h", client.hours_since(self.retained().start));
-        let change = json!({ "signal": "traces", "keep": keep, "tenant": client.tenant, "may_delete": true });
-        client.change(RETENTION_PATH, change).await
+        client.set_retention(client.tenant, Signal::Traces, client.hours_since(self.retained().start)).await
     }
 }

@@ -6,9 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use oteld_api::admin::RETENTION_PATH;
 use oteld_types::{Signal, Window};
-use serde_json::json;
 use tokio::time::Instant;
 
 use super::LivenessFailure;
@@ -39,7 +37,7 @@ pub(super) async fn run(client: Client<'_>) -> Result<(), LivenessFailure> {
         }
         let hours = client.hours_since(floor_unix_nano(shared));
         if std::mem::replace(&mut retention_hours, hours) != hours {
-            set_retention(client, hours).await?;
+            set_retention_of_all(client, hours).await?;
         }
     }
     let start = shared.run.start_unix_nano;
@@ -66,14 +64,12 @@ async fn stop_reading_before(shared: &Shared, sequence: u64) -> Result<(), Liven
     Ok(())
 }
 
-async fn set_retention(client: Client<'_>, hours: u64) -> Result<(), LivenessFailure> {
-    let keep = format!("{hours}h");
+async fn set_retention_of_all(client: Client<'_>, hours: u64) -> Result<(), LivenessFailure> {
     for writers in client.shared.tenants() {
         let (number, name) = tenant_of(writers.start);
         let tenant = if number == 0 { client.tenant } else { &name };
-        for signal in Signal::ALL.map(Signal::name) {
-            let change = json!({ "signal": signal, "keep": keep, "tenant": tenant, "may_delete": true });
-            client.change(RETENTION_PATH, change).await?;
+        for signal in Signal::ALL {
+            client.set_retention(tenant, signal, hours).await?;
         }
     }
     Ok(())
