@@ -7,6 +7,7 @@ use reqwest::Url;
 use super::Ruler;
 
 /// Builds the links of one tenant. There are none if the URL of the query port is unknown.
+#[derive(Default)]
 pub(super) struct Links {
     base: String,
     /// Empty for the default tenant.

@@ -234,14 +234,12 @@ fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, 
     let mut clues = Vec::new();
     if let Some(text) = cause {
         // Nothing ties an anomaly to an alert that names no service.
-        let title = if asked_service.is_none() { "Anomaly at the same time" } else { "Likely cause" };
+        let (key, title) = match asked_service {
+            Some(_) => ("cause", "Likely cause"),
+            None => ("anomaly", "Anomaly at the same time"),
+        };
         let service = asked_service.or(service.as_deref()).unwrap_or("");
-        clues.push(Linked {
-            key: "cause",
-            title,
-            text,
-            url: links.page("services", &[("service", service), range]),
-        });
+        clues.push(Linked { key, title, text, url: links.page("services", &[("service", service), range]) });
     }
     if !traits.is_empty() {
         let url = spans_query.and_then(|query| links.query(Language::TraceQl, &query, &[range]));
@@ -260,4 +258,18 @@ fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, 
         clues.push(Linked { key: "clues_warning", title: "Clues may be missing", text, url: None });
     }
     clues
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_anomaly_is_a_cause_only_for_an_alert_of_a_service() {
+        for (service, expected) in [(Some("shop"), "cause"), (None, "anomaly")] {
+            let clues = Clues { cause: Some("shop: 100 failed spans".to_owned()), ..Clues::default() };
+            let evidence = linked(FoundClues { clues, range: String::new() }, service, &Links::default());
+            assert_eq!(Vec::from_iter(evidence.iter().map(|clue| clue.key)), [expected]);
+        }
+    }
 }
