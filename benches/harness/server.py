@@ -256,3 +256,7 @@ class Victoria(Server):
 
     def check_ready(self):
         self.get("/health")
+
+    def make_searchable(self):
+        """Converts buffered rows to in-memory parts. Queries would otherwise miss them for several seconds."""
+        OPENER.open(f"http://{self.address}/internal/force_flush", b"", timeout=300).close()

@@ -86,7 +86,7 @@ def load_history(server, traffic, signals, options):
         for body in history(traffic, signal, *part, options):
             server.send(signal, body)
     if server.label in PEERS:
-        server.get("/internal/force_flush")
+        server.make_searchable()
         server.settle(1)
         return
     # The jobs for the history would otherwise fall into the measurements.

@@ -46,10 +46,6 @@ class Peer(Victoria):
         path = "/opentelemetry/v1/metrics" if protocol == "otlp" else "/api/v1/write"
         return [f"http://{self.address}{path}"]
 
-    def make_searchable(self):
-        """Converts buffered rows to in-memory parts. Queries would otherwise miss them for several seconds."""
-        self.get("/internal/force_flush")
-
     def flush(self):
         """Does nothing: in-memory parts are written to disk after five seconds."""
 

@@ -26,7 +26,8 @@ class VictoriaPeer(Victoria):
     """VictoriaLogs or VictoriaTraces."""
 
     otlp_path = "/insert/opentelemetry/v1"
-    quiet_seconds = 10
+    # VictoriaTraces indexes a trace 20 s after its last span.
+    quiet_seconds = 25
 
     def __init__(self, label, binary, signal, options):
         super().__init__(label, options, binary, f"{label}-{signal}")
@@ -34,7 +35,7 @@ class VictoriaPeer(Victoria):
 
     def load(self, dataset):
         dataset.send(self, self.signal)
-        self.get("/internal/force_flush")
+        self.make_searchable()
 
     def stored_mib(self):
         return {"stored, MiB": self.size_mib()}

@@ -1,6 +1,6 @@
 """Builds trace queries in three languages: TraceQL or Jaeger's API, VictoriaTraces' LogsQL and ClickHouse's SQL.
 
-The tested VictoriaTraces has no TraceQL, so it gets Jaeger requests or LogsQL.
+VictoriaTraces gets Jaeger requests or LogsQL, its native query language.
 """
 
 import dataclasses
@@ -34,7 +34,8 @@ class Term:
         )
 
 
-ALL = Term(logsql="*")
+# Excludes the rows of VictoriaTraces' index of trace ids, which have a duration and no parent.
+ALL = Term(logsql='{"resource_attr:service.name"!=""}')
 UNGROUPED = Term()
 SERVICE = Term("resource.service.name", "resource_attr:service.name", "ServiceName")
 POD = Term("resource.k8s.pod.name", "resource_attr:k8s.pod.name", "ResourceAttributes.k8s.pod.name")

@@ -16,13 +16,13 @@ TENANT = attribute("tenant.id")
 USER = attribute("user.id")
 REQUEST_ID = attribute("request.id")
 
-ROOT = Term("nestedSetParent<0", 'parent_span_id:""', "ParentSpanId = ''")
+ROOT = Term("nestedSetParent<0", f'{ALL.logsql} parent_span_id:""', "ParentSpanId = ''")
 ERRORS = Term("status=error", "status_code:=2", "StatusCode = 'Error'")
 FILTERS = {
     "service": spans.service("cart"),
     "errors": ERRORS,
     "servers": Term("kind=server", "kind:=2", "SpanKind = 'Server'"),
-    "slow": Term("duration>500ms", "duration:>500000000", "Duration > 500000000"),
+    "slow": Term("duration>500ms", f"{ALL.logsql} duration:>500000000", "Duration > 500000000"),
     "status": Term(f"{STATUS.traceql}>=400", f'"{STATUS.logsql}":>=400', f"{STATUS.sql} >= 400"),
     "tenant": equals(TENANT, "tenant-017"),
     "route regex": Term(
@@ -75,7 +75,7 @@ def searches(period):
     yield search(period, "service, status and duration", FILTERS["service"] & FILTERS["status"] & FILTERS["slow"])
     exception = Term(
         'event.exception.type="SQLException"',
-        '"event:0:event_attr:exception.type":=SQLException',
+        '"event:event_attr:exception.type:0":=SQLException',
         "has(Events.Attributes.exception.type.:String, 'SQLException')",
     )
     yield search(period, "exception event", exception)

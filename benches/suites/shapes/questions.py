@@ -57,7 +57,8 @@ def logsql(shape, conditions, by=None):
         (unpacked if fields and condition.needs_parser else stored).append(condition.logsql(shape))
     if None in stored:
         return None
-    parts = [" ".join(stored) or "*"]
+    everything = spans.ALL.logsql if shape.signal == "traces" else "*"
+    parts = [" ".join(stored) or everything]
     if fields:
         parts.append(f"unpack_json fields ({', '.join(field.logsql(shape) for field in fields)})")
     if unpacked:

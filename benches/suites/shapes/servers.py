@@ -94,7 +94,7 @@ class ShapePeer(Victoria):
     def load(self, corpus, phase):
         with self:
             corpus.send(self)
-            self.get("/internal/force_flush")
+            self.make_searchable()
             self.settle(QUIET_SECONDS)
             usage = cost(self)
         # The shutdown has written the in-memory parts.
