@@ -27,7 +27,8 @@ NETWORKS = ("loopback", "zones", "distant", "stalling", "narrow")
 QUERY_NAMES = ("a few series", "newest 100 lines", "trace search")
 JOINING_NODES = 3
 WRITES_PER_SECOND = 40
-SPANS_PER_WRITE = 100
+# Few enough that no flush starts. All replicas would flush at once on the same cores, and that would decide the p99.
+SPANS_PER_WRITE = 10
 REQUESTS_IN_FLIGHT_MAX = 256
 
 
