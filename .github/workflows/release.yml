@@ -26,13 +26,16 @@ jobs:
           - { runner: ubuntu-24.04, arch: amd64, target: x86_64-unknown-linux-gnu }
           - { runner: ubuntu-24.04-arm, arch: arm64, target: aarch64-unknown-linux-gnu }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
       - name: Check the tag against the version and changelog
         run: .ci/release notes "$GITHUB_REF_NAME"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Build the archive, and try it
         run: |
           .ci/release build binaries
