@@ -225,14 +225,14 @@ fn arguments(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use std::path::Path;
+
     use super::*;
 
-    #[test]
-    fn nodes_have_distinct_ports_and_redirects() {
-        let dir = tempfile::tempdir().unwrap();
-        let options = Options {
-            dir: dir.path().to_owned(),
+    pub(in crate::local) fn options(dir: &Path) -> Options {
+        Options {
+            dir: dir.to_owned(),
             oteld: "/bin/true".into(),
             upgrade_from: None,
             topology: Topology::new(3, 1, 1),
@@ -246,8 +246,13 @@ mod tests {
             settings: Vec::new(),
             access: Access::default(),
             checks_restore: true,
-        };
-        let cluster = Cluster::prepare(&options).unwrap();
+        }
+    }
+
+    #[test]
+    fn nodes_have_distinct_ports_and_redirects() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = Cluster::prepare(&options(dir.path())).unwrap();
         let mut addresses: Vec<&String> = (cluster.nodes.values())
             .flat_map(|node| [&node.addresses.node, &node.addresses.query, &node.addresses.otlp_http])
             .collect();

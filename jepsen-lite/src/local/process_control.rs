@@ -212,17 +212,16 @@ impl ProcessControl {
         Ok(())
     }
 
-    /// Sends the active faults to the processes that need an update. Unresponsive processes are retried on
-    /// the next call.
+    /// Sends the active faults to the processes that need an update. Those that are down, paused or
+    /// unresponsive get it in a later call.
     async fn sync_faults(&mut self, active: &mut ActiveFaults<Mark>) -> Result<()> {
         let mut refused = Vec::new();
-        for name in std::mem::take(&mut self.unsettled) {
+        for name in self.unsettled.clone() {
             let of_node = |active: &&mut ActiveFault<Mark>| active.timed.fault.nodes().contains(&name);
             let socket = {
                 let cluster = self.cluster.borrow();
                 cluster.nodes.get(&name).filter(|node| node.runs()).map(|node| node.control.clone())
             };
-            // A node that is down is updated after it restarts.
             let Some(socket) = socket else { continue };
             let mut all = vec![FaultCommand::Heal];
             for active in active.values_mut().filter(of_node) {
@@ -234,10 +233,9 @@ impl ProcessControl {
             match control::send_commands(&socket, &all).await {
                 Ok(()) => active.values_mut().filter(of_node).for_each(|active| active.mark.is_spent = true),
                 Err(ControlError::Refused(error)) => refused.push(format!("{name}: {error}")),
-                Err(ControlError::Silent(_)) => {
-                    self.unsettled.insert(name);
-                }
+                Err(ControlError::Silent(_)) => continue,
             }
+            self.unsettled.remove(&name);
         }
         if refused.is_empty() { Ok(()) } else { Err(anyhow!(refused.join("; "))) }
     }
@@ -436,5 +434,69 @@ fn rule_of(how: LinkHow) -> Rule {
         LinkHow::Reset => Rule { reset: true, ..pass },
         LinkHow::Refuse => Rule { refuse: true, ..pass },
         LinkHow::Hold => Rule { hold: true, ..pass },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::UnixListener;
+
+    use super::*;
+    use crate::history::event::Start;
+    use crate::history::recorder::Recorder;
+    use crate::local::cluster::tests::options;
+    use crate::nemesis::fault::DiskOp;
+    use crate::nemesis::schedule::ScheduledFault;
+    use crate::timeline::Timeline;
+
+    const NODE: &str = "storage-1";
+
+    fn control_of(cluster: Cluster) -> ProcessControl {
+        let scene = RunContext {
+            timeline: Timeline::begin(),
+            recorder: Recorder::new(&Start::default(), None, false),
+            seen: Rc::default(),
+            seed: 0,
+            lost_responses: Default::default(),
+        };
+        ProcessControl::new(Rc::new(RefCell::new(cluster)), scene)
+    }
+
+    fn active(id: u32, fault: Fault) -> ActiveFault<Mark> {
+        let timed = ScheduledFault { id, at_ms: 0, lasts_ms: 1, fault };
+        ActiveFault { timed, evidence: Default::default(), since: Instant::now(), mark: Mark::default() }
+    }
+
+    async fn accept_command(listener: &UnixListener) -> String {
+        let (read, mut write) = listener.accept().await.unwrap().0.into_split();
+        let command = BufReader::new(read).lines().next_line().await.unwrap().unwrap();
+        write.write_all(b"{\"ok\":true}\n").await.unwrap();
+        command
+    }
+
+    #[tokio::test]
+    async fn fault_that_ends_during_a_pause_is_healed_after_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::prepare(&options(dir.path())).unwrap();
+        let node = cluster.node(NODE).unwrap();
+        node.control = dir.path().join("control");
+        node.launch.program = "sleep".into();
+        node.launch.arguments = vec!["600".to_owned()];
+        node.start().unwrap();
+        let listener = UnixListener::bind(&node.control).unwrap();
+        let mut control = control_of(cluster);
+
+        let mut disk =
+            active(0, Fault::Disk { node: NODE.to_owned(), how: DiskHow::Eio { on: DiskOp::Read } });
+        let mut pause = active(1, Fault::Pause { node: NODE.to_owned() });
+        let mut others = ActiveFaults::new();
+        control.inject(&mut pause).await.unwrap();
+        control.undo(&mut disk, &mut others).await.unwrap();
+
+        let command = tokio::time::timeout(Duration::from_secs(30), accept_command(&listener));
+        let (resumed, command) = tokio::join!(control.undo(&mut pause, &mut others), command);
+        resumed.unwrap();
+        assert_eq!(command.expect("the resumed node gets a command"), r#"{"do":"heal"}"#);
     }
 }
