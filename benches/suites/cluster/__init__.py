@@ -66,6 +66,8 @@ def add_options(add):
     add("--fronts", choices=ingest.FRONTS, action="append", help="ingest: send only to one front, or only to all")
     add("--connections", type=positive, default=4, help="keep this many write requests in flight [%(default)s]")
     add("--network", choices=networks.NETWORKS, action="append", help="networks: use only this one; repeatable")
+    # The default starts no flush. All replicas would flush at once on the same cores, which would decide the p99.
+    add("--write-spans", type=positive, default=10, help="networks: send this many spans per write [%(default)s]")
     add("--query-rate", type=positive, default=10, help="disturbances, networks: queries a second [%(default)s]")
     add("--seconds", type=positive, default=20, help="disturbances, networks, idle: measure this long [%(default)s]")
     add("--idle-seconds", type=positive, default=4, help="measure the rate to subtract this long [%(default)s]")

@@ -27,8 +27,6 @@ NETWORKS = ("loopback", "zones", "distant", "stalling", "narrow")
 QUERY_NAMES = ("a few series", "newest 100 lines", "trace search")
 JOINING_NODES = 3
 WRITES_PER_SECOND = 40
-# Few enough that no flush starts. All replicas would flush at once on the same cores, and that would decide the p99.
-SPANS_PER_WRITE = 10
 REQUESTS_IN_FLIGHT_MAX = 256
 
 
@@ -206,7 +204,8 @@ def run(options):
         return
     workloads = prepare_all(options, recent_dataset(options.items))
     # These spans are newer than the period of the queries.
-    spans = Dataset(WRITES_PER_SECOND * SPANS_PER_WRITE * options.seconds, int(time.time()), options.seconds, seed=2)
-    bodies = prepare(options, "traces", spans, request_items=SPANS_PER_WRITE).bodies
+    span_count = WRITES_PER_SECOND * options.write_spans * options.seconds
+    spans = Dataset(span_count, int(time.time()), options.seconds, seed=2)
+    bodies = prepare(options, "traces", spans, request_items=options.write_spans).bodies
     for variant in selected:
         measure(variant, workloads, bodies, options)
