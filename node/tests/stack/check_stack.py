@@ -56,7 +56,6 @@ class Stack:
 
     def restart_collector(self, end):
         """Ends the process while the shop is idle, because not all SDKs retry a refused connection."""
-        self.wait_until_queued()
         self.accepted_earlier = self.shop.items()
         end()
         self.balancer.discards_responses = False
