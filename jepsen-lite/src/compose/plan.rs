@@ -66,9 +66,11 @@ impl Plan {
 fn environment(options: &Options) -> Vec<(String, String)> {
     let replicas = ("meta.replication_factor", options.replication_factor.to_string());
     let shards = options.shards.map(|shards| ("meta.shards", shards.to_string()));
+    // The run omits the service of the object store, and must not write to a bucket outside the project.
+    let no_tiering = ("object_store.url", String::new());
     let settings = driver::settings(options.items_per_second).into_iter();
     let variable = |key: &str| format!("OTELD_{}", key.replace('.', "_").to_ascii_uppercase());
-    settings.chain([replicas]).chain(shards).map(|(key, value)| (variable(key), value)).collect()
+    settings.chain([replicas, no_tiering]).chain(shards).map(|(key, value)| (variable(key), value)).collect()
 }
 
 #[cfg(test)]
@@ -89,6 +91,7 @@ mod tests {
         assert_eq!(variables["OTELD_STORAGE_MEMTABLE_BYTES_MAX"], "8388608");
         assert_eq!(variables["OTELD_META_REPLICATION_FACTOR"], "3");
         assert_eq!(variables["OTELD_META_SHARDS"], "16");
+        assert_eq!(variables["OTELD_OBJECT_STORE_URL"], "");
         assert!(
             !environment(&Options { shards: None, ..options }).iter().any(|(key, _)| key.contains("SHARDS"))
         );
