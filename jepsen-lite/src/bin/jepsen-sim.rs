@@ -48,6 +48,9 @@ struct Cli {
 }
 
 fn main() -> ExitCode {
+    // With the frozen clock, every wait of jemalloc's background thread ends at once, and it takes a whole core.
+    // Platforms without that thread return an error.
+    _ = tikv_jemalloc_ctl::background_thread::write(false);
     let cli = Cli::parse();
     if let Some(name) = &cli.mutant
         && let Err(error) = mutant::select(name)

@@ -25,3 +25,23 @@ fn the_same_seed_gives_the_same_trace() {
     let other = trace_of(2);
     assert!(first.1 != other.1, "the seed does not matter");
 }
+
+/// Any other thread would see a frozen clock, and spin in its timed waits.
+#[cfg(target_os = "linux")]
+#[allow(clippy::disallowed_methods, reason = "lists the threads of a real process")]
+#[test]
+fn the_simulation_has_one_thread() {
+    use std::io::Read;
+    use std::process::Stdio;
+
+    let mut simulation = Command::new(env!("CARGO_BIN_EXE_jepsen-sim"))
+        .args(["--seed", "1", "--trace"])
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the simulation starts");
+    simulation.stderr.as_mut().expect("a pipe").read_exact(&mut [0; 1000]).expect("the start of a trace");
+    let threads = std::fs::read_dir(format!("/proc/{}/task", simulation.id())).map(Iterator::count);
+    simulation.kill().expect("the simulation is killed");
+    simulation.wait().expect("the simulation exits");
+    assert_eq!(threads.expect("a list of threads"), 1);
+}
