@@ -7,13 +7,15 @@ Three nodes run with TLS, tokens, tiering, rollups, service statistics and reten
 at a time, whereas their timers run normally. Every day, all pods get new names, their alerts start and end, the log
 records of a user are deleted, one tenant arrives and another leaves. Every week has a backup, and every month a new
 certificate. Every tenth day, the third node restarts, and queries must return the exact numbers of raw rows and of
-rolled-up points.
+rolled-up points. Finally, that node loads its data of each of these days again, several times and in random order, so
+that a change in the speed of the machine affects all quarters alike.
 
 Prints the median of each resource by quarter of the run. Fails if the last quarter exceeds the one before by more than
 5 %, or if a query is wrong. Needs libfaketime.
 """
 
 import pathlib
+import random
 import statistics
 import sys
 import time
@@ -26,6 +28,7 @@ from suites.year.company import Company
 
 GROWTH_MAX = 0.05
 RESTART_DAYS = 10
+LOAD_ROUNDS = 9
 
 
 def add_options(add):
@@ -53,6 +56,15 @@ def simulate(cluster, options):
         yield resources
 
 
+def load_times_ms(cluster, days):
+    """Returns the median time to load the saved data, by day."""
+    times = {day: [] for day in days}
+    for _ in range(LOAD_ROUNDS):
+        for day in random.sample(days, len(days)):
+            times[day].append(cluster.load_saved(day) * 1000)
+    return {day: statistics.median(of_day) for day, of_day in times.items()}
+
+
 def quarter_medians(days, name):
     quarters = (days[len(days) * quarter // 4 : len(days) * (quarter + 1) // 4] for quarter in range(4))
     return [float(statistics.median(day[name] for day in quarter if name in day)) for quarter in quarters]
@@ -63,6 +75,8 @@ def run(options):
         options.parser.error(f"--days must be at least {4 * RESTART_DAYS}")
     with Cluster(options) as cluster:
         days = list(simulate(cluster, options))
+    for day, ms in load_times_ms(cluster, range(RESTART_DAYS, options.days + 1, RESTART_DAYS)).items():
+        days[day - 1]["loading of node-3, ms"] = ms
     rows = []
     problems = []
     for name in days[RESTART_DAYS - 1]:

@@ -18,22 +18,26 @@ class FakeClock:
             raise BenchmarkError("cannot fake the clock: install libfaketime")
         self.started = int(time.time())
         self.day = 0
+        # Shortly after midnight, the service statistics of the day before are not final, and its rollups stay pending.
+        self.seconds_to_noon = DAY_SECONDS // 2 - self.started % DAY_SECONDS
 
     def prefix(self):
         """Returns the start of a command line that runs a program on the current day."""
-        return ["env", f"LD_PRELOAD={self.library}", f"FAKETIME=+{self.day}d", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        offset = f"FAKETIME=+{self.offset_seconds(self.day)}"
+        return ["env", f"LD_PRELOAD={self.library}", offset, "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
-    @property
-    def offset_ms(self):
-        return self.day * DAY_SECONDS * 1000
+    def offset_seconds(self, day):
+        """Day 0 has the real time. On the other days, the run began at noon."""
+        return day * DAY_SECONDS + self.seconds_to_noon if day else 0
 
     def set_node(self, control_socket):
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(control_socket))
-            connection.sendall(json.dumps({"do": "clock", "offset_ms": self.offset_ms}).encode() + b"\n")
+            command = {"do": "clock", "offset_ms": self.offset_seconds(self.day) * 1000}
+            connection.sendall(json.dumps(command).encode() + b"\n")
             if not (reply := json.loads(connection.makefile().readline()))["ok"]:
                 raise BenchmarkError(f"cannot set the clock through {control_socket}: {reply}")
 
     def seconds_at(self, day):
         """Returns a Unix time that the clock has reached on a day."""
-        return self.started + day * DAY_SECONDS
+        return self.started + self.offset_seconds(day)

@@ -1,8 +1,10 @@
 """A secured cluster with a fake wall clock, and the resources that it uses."""
 
+import contextlib
 import json
 import os
 import pathlib
+import shutil
 import ssl
 import time
 import urllib.error
@@ -10,10 +12,11 @@ import urllib.parse
 import urllib.request
 
 from harness.oteld import Oteld
-from harness.server import RETRY_SECONDS_MAX, BenchmarkError, output_of
+from harness.server import RETRY_SECONDS_MAX, START_SECONDS_MAX, BenchmarkError, output_of
 from suites.year.clock import FakeClock
 
 NODES = 3
+LAST_NODE = f"node-{NODES}"
 # TLS checks certificates against the real time in the nodes, and against the fake time in otelctl.
 CERTIFICATE_LIFETIME = "--expires=5y"
 
@@ -38,6 +41,12 @@ def count_files(directory):
     return sum(len(files) for _, _, files in os.walk(directory))
 
 
+def copy_sparse(source, target):
+    """Copies a directory without filling the holes of its preallocated files."""
+    target.parent.mkdir(exist_ok=True)
+    output_of("cp", "--archive", "--sparse=always", source, target)
+
+
 class Cluster(Oteld):
     def __init__(self, options):
         super().__init__("oteld", options, SETTINGS, NODES)
@@ -45,6 +54,7 @@ class Cluster(Oteld):
         self.secrets = self.directory / "secrets"
         self.bucket = self.directory / "bucket"
         self.backups = self.directory / "backups"
+        self.saved = self.directory / "saved"
         self.cert("init")
         self.settings += [
             f"tls.cert_file={self.secrets}/localhost/tls.crt",
@@ -121,17 +131,35 @@ class Cluster(Oteld):
         self.cert("node")
 
     def restart_last_node(self):
-        """Returns the seconds from its start until it is ready."""
+        """Saves its data for `load_saved`, and returns the seconds from its start until it is ready."""
         stopped = self.processes.pop()
         stopped.terminate()
         stopped.wait()
+        copy_sparse(self.data / LAST_NODE, self.saved / str(self.clock.day))
         begun = time.monotonic()
-        name = list(self.nodes)[-1]
-        self.processes.append(self.spawn(self.command(name)))
+        self.processes.append(self.spawn(self.command(LAST_NODE)))
         self.wait_until_ready()
         seconds = time.monotonic() - begun
-        self.clock.set_node(self.control_socket(name))
+        self.clock.set_node(self.control_socket(LAST_NODE))
         return seconds
+
+    def load_saved(self, day):
+        """Starts the last node of the stopped cluster from its data of a day. Returns the seconds until it responds."""
+        copy = self.saved / "copy"
+        copy_sparse(self.saved / str(day), copy)
+        begun = time.monotonic()
+        process = self.spawn([*self.command(LAST_NODE), f"--set=node.data_dir={copy}"])
+        try:
+            while process.poll() is None and time.monotonic() < begun + START_SECONDS_MAX:
+                with contextlib.suppress(OSError):
+                    self.opener.open(f"https://{self.nodes[LAST_NODE]['query']}/healthz", timeout=10).close()
+                    return time.monotonic() - begun
+                time.sleep(0.001)
+            raise BenchmarkError(f"cannot start {LAST_NODE} from its data of day {day}")
+        finally:
+            process.kill()
+            process.wait()
+            shutil.rmtree(copy)
 
     def all_resources(self):
         """Returns the resources of the cluster, and of its first node, which never restarts."""
