@@ -1,4 +1,4 @@
-//! Chooses the copysets: the few replica sets that shards are placed on (ADR 41).
+//! Chooses the copysets: the few replica sets that shards are placed on (`docs/design/cluster.md`).
 //!
 //! A write becomes one batch per replica set, and a node tails every node that it shares a set with. Nine equal nodes
 //! therefore get three disjoint sets, instead of a different set for most shards.

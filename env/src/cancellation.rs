@@ -1,4 +1,4 @@
-//! Stops blocking work whose result nobody awaits (ADR 45).
+//! Stops blocking work whose result nobody awaits (`docs/design/query-execution.md`).
 //!
 //! ```
 //! use oteld_env::{Cancellation, cancellation_point};

@@ -29,7 +29,8 @@ static WRITERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     writers.build().expect("building a runtime without I/O drivers cannot fail")
 });
 
-/// The nice values of the priorities (ADR 86). Under contention, each step gives a thread a fifth less CPU time.
+/// The nice values of the priorities (`docs/design/query-execution.md`). Under contention, each step gives a thread a
+/// fifth less CPU time.
 const QUERY_NICE: i32 = 8;
 const LONG_QUERY_NICE: i32 = 12;
 const BACKGROUND_NICE: i32 = 13;

@@ -1,4 +1,4 @@
-//! Serves the web console's bundle, `node/console/dist`, from the binary (`docs/adr/0034-web-console.md`).
+//! Serves the web console's bundle, `node/console/dist`, from the binary (`docs/design/tools.md`).
 //!
 //! The files contain no data and need no credentials. The console calls the public APIs with the user's token.
 

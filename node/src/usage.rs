@@ -1,4 +1,4 @@
-//! Reports the sizes of tenants, and enforces their size limits (`docs/adr/0057-retention-by-size.md`).
+//! Reports the sizes of tenants, and enforces their size limits (`docs/design/retention.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The metrics that each tenant's queries have read recently (`docs/adr/0056-usage.md`).
+//! The metrics that each tenant's queries have read recently (`docs/design/retention.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The sampling policy of each tenant, and the progress of adaptive and tail sampling (`docs/adr/0031-sampling.md`).
+//! The sampling policy of each tenant, and the progress of adaptive and tail sampling (`docs/design/retention.md`).
 
 use std::ops::Range;
 

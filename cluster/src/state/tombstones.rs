@@ -1,4 +1,4 @@
-//! The tombstones of deletion requests and of retention rules (`docs/adr/0054-deletion-by-query.md`).
+//! The tombstones of deletion requests and of retention rules (`docs/design/retention.md`).
 
 use std::collections::BTreeSet;
 

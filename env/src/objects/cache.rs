@@ -1,7 +1,7 @@
 //! The interface of the block cache in front of an object store.
 //!
 //! The `oteld-cache` crate implements it. It is a trait so that the simulator does not link that crate
-//! (`docs/adr/0017-foyer-block-cache.md`).
+//! (`docs/design/object-storage.md`).
 
 use std::fmt::Debug;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Counts the network messages that a write costs in simulated clusters of several sizes (ADR 41).
+//! Counts the network messages that a write costs in simulated clusters of several sizes (`docs/design/cluster.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,7 @@
 //! The tiered block cache for object storage, built on foyer: memory first, then local disk.
 //!
 //! Only the `main.rs` of `oteld` may name this crate. A dependency of foyer calibrates a clock in a static
-//! initializer, which hangs the simulator at startup (`docs/adr/0017-foyer-block-cache.md`).
+//! initializer, which hangs the simulator at startup (`docs/design/object-storage.md`).
 
 #![allow(clippy::disallowed_methods, reason = "foyer uses the real disk and never runs in a simulation")]
 
@@ -98,7 +98,8 @@ impl TieredCache {
             .with_policy(HybridCachePolicy::WriteOnInsertion)
             .with_flush_on_close(false)
             .memory(options.memory_bytes_max as usize)
-            // A policy that favours blocks with hits would evict prefetched ones before they are read (ADR 69).
+            // A policy that favours blocks with hits would evict prefetched ones before they are read
+            // (`docs/design/object-storage.md`).
             .with_eviction_config(LruConfig::default())
             .with_weighter(|_: &BlockKey, block: &PaddedBlock| block.0.len())
             .storage()

@@ -1,4 +1,4 @@
-//! Evaluates the queries of deletions (`docs/adr/0054-deletion-by-query.md`): for the store, for arriving rows, and as a preview.
+//! Evaluates the queries of deletions (`docs/design/retention.md`): for the store, for arriving rows, and as a preview.
 //!
 //! Whether a query selects a row depends only on that row, so all replicas delete the same rows in any order.
 

@@ -1,5 +1,5 @@
-//! Semi-joins between logs and traces (ADR 63). Before the front sends a request, it runs each of its
-//! subqueries as a [`TraceIdsRequest`], and attaches the result.
+//! Semi-joins between logs and traces (`docs/design/query-semantics.md`). Before the front sends a request, it runs
+//! each of its subqueries as a [`TraceIdsRequest`], and attaches the result.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Adds the tenant's name to all rows, for a query over several tenants (`docs/adr/0091-queries-over-several-tenants.md`).
+//! Adds the tenant's name to all rows, for a query over several tenants (`docs/design/security.md`).
 //!
 //! Invariant: the reply equals that of a store whose resources and series have the attribute [`TENANT_LABEL`]. The replies of
 //! different tenants then have no series or stream in common, and the front merges them like those of different shards.

@@ -1,4 +1,4 @@
-//! Works out which stored rows a change of the metadata makes expire (`docs/adr/0072-one-gate-for-deletions.md`).
+//! Works out which stored rows a change of the metadata makes expire (`docs/design/retention.md`).
 //!
 //! The command is applied to a copy of the metadata, so the preview cannot differ from what the command does.
 

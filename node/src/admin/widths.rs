@@ -1,4 +1,4 @@
-//! Advises the operator when to change the width of a tenant (`docs/adr/0092-tenant-widths.md`).
+//! Advises the operator when to change the width of a tenant (`docs/design/cluster.md`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Authentication and authorization of client requests (`docs/adr/0032-tls-and-authentication.md`).
+//! Authentication and authorization of client requests (`docs/design/security.md`).
 //!
 //! [`Authenticator`] turns credentials into a principal without contacting another node. [`Routes`] gives every route a
 //! scope, and rejects the requests whose principal lacks it.

@@ -435,7 +435,7 @@ impl RetentionConfig {
 }
 
 impl Default for RetentionConfig {
-    /// Keeps data forever, so that nothing is deleted unless the operator asks for it (docs/adr/0005).
+    /// Keeps data forever, so that nothing is deleted unless the operator asks for it (docs/design/retention.md).
     fn default() -> Self {
         RetentionConfig::all("forever")
     }

@@ -1,4 +1,4 @@
-//! Plans and commits deletions by query, and reports their progress (`docs/adr/0054-deletion-by-query.md`).
+//! Plans and commits deletions by query, and reports their progress (`docs/design/retention.md`).
 
 mod compatible;
 pub(crate) mod http;

@@ -1,4 +1,4 @@
-//! Resolves a deletion request into a [`Plan`], or refuses it (`docs/adr/0072-one-gate-for-deletions.md`).
+//! Resolves a deletion request into a [`Plan`], or refuses it (`docs/design/retention.md`).
 
 use std::collections::BTreeSet;
 use std::ops::Range;

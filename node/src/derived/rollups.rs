@@ -1,4 +1,4 @@
-//! The periodic job of a front that builds rollups (`docs/adr/0030-rollups.md`).
+//! The periodic job of a front that builds rollups (`docs/design/derived-data.md`).
 //!
 //! Its durable state is in the checkpoints. Each day of a tenant has one owner, so the fronts share a backfill.
 

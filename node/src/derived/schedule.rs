@@ -1,4 +1,4 @@
-//! Decides which tenants a round of a job visits, and in which order (`docs/adr/0040-ownership-of-background-work.md`).
+//! Decides which tenants a round of a job visits, and in which order (`docs/design/cluster.md`).
 //!
 //! A tenant whose work is done is *idle*, and costs no query until it writes again. The others take turns until the round's
 //! time is up, and the next round begins with those that were left out.

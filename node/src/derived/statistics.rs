@@ -1,4 +1,4 @@
-//! The periodic job of a front that stores service statistics as metrics (`docs/adr/0029-service-statistics.md`).
+//! The periodic job of a front that stores service statistics as metrics (`docs/design/derived-data.md`).
 //!
 //! All of its durable state is in the checkpoints, and its writes are idempotent. Each window of a tenant has one
 //! owner, so the fronts share a backfill. A new owner skips a window that its predecessor has just checked.

@@ -1,5 +1,5 @@
 //! The changes that the users of a tenant can make with the scope `edit`: saved views, boards, alerting rules and SLOs
-//! (`docs/adr/0064-saved-views-and-console-alerts.md`).
+//! (`docs/design/tools.md`).
 
 mod alert_rules;
 mod saved;

@@ -1,4 +1,4 @@
-//! Divides background work among the fronts (`docs/adr/0040-ownership-of-background-work.md`).
+//! Divides background work among the fronts (`docs/design/cluster.md`).
 //!
 //! `ownership` assigns each unit of work to one responding front. `periodic` runs the jobs that work in rounds.
 

@@ -1,4 +1,4 @@
-//! A read-only server of the Model Context Protocol, for AI assistants (`docs/mcp.md`, ADR 61).
+//! A read-only server of the Model Context Protocol, for AI assistants (`docs/mcp.md`, `docs/design/tools.md`).
 //!
 //! It keeps no session, so any front can answer any request. Each tool calls the query APIs within the process, as the
 //! caller, and summarizes their responses as text of bounded size.

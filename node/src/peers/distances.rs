@@ -1,4 +1,4 @@
-//! Measures how far away each zone is, so that reads can avoid another region (ADR 42).
+//! Measures how far away each zone is, so that reads can avoid another region (`docs/design/query-execution.md`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

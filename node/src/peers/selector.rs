@@ -1,4 +1,5 @@
-//! Ranks storage nodes for reads by recent failures, distance, load and zone, and decides when to hedge (ADR 42).
+//! Ranks storage nodes for reads by recent failures, distance, load and zone, and decides when to hedge
+//! (`docs/design/query-execution.md`).
 //!
 //! The ranking uses only the caller's own requests and probes. It affects latency and cost, never correctness.
 

@@ -1,4 +1,4 @@
-//! A front's state of each tenant: usage, limits and isolation (`docs/adr/0033-tenant-limits-and-redaction.md`).
+//! A front's state of each tenant: usage, limits and isolation (`docs/design/security.md`).
 
 mod rate;
 mod series;

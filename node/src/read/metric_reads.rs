@@ -1,4 +1,5 @@
-//! Collects the metrics that this front's queries read, until they are committed to the metadata (ADR 56).
+//! Collects the metrics that this front's queries read, until they are committed to the metadata
+//! (`docs/design/retention.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Evaluates alerting and recording rules on the fronts, and sends alerts to Alertmanager (`docs/adr/0035-rules.md`).
+//! Evaluates alerting and recording rules on the fronts, and sends alerts to Alertmanager (`docs/design/alerts.md`).
 //!
 //! The cluster metadata has the rules (`catalog`). Every front copies the alert states of the workers (`replication`) into
 //! its own table (`states`), and assigns the groups to the fronts that responded. The owner of a group evaluates it

@@ -1,7 +1,8 @@
 //! Decides whether a node that has joined its cluster is ready. Each function returns the reason why it is not.
 //!
 //! A starting node becomes ready once the next node may be restarted. It does not become unready again when a
-//! peer fails or it falls behind, because that would take the remaining nodes out of a load balancer too (ADR 20).
+//! peer fails or it falls behind, because that would take the remaining nodes out of a load balancer too
+//! (`docs/design/cluster.md`).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Head sampling: drops spans between decoding and routing (`docs/adr/0031-sampling.md`).
+//! Head sampling: drops spans between decoding and routing (`docs/design/retention.md`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Remembers the event times of the rows that were added at each position of the WAL (ADR 83).
+//! Remembers the event times of the rows that were added at each position of the WAL
+//! (`docs/design/query-execution.md`).
 //!
 //! Invariant: for every row that was added since the store was opened, some change has its time and its shard, and a position
 //! at or after its own. Changes are merged to bound their number, which only widens them. Flushes and compactions add no rows.

@@ -1,4 +1,5 @@
-//! Erasure: removes the last copies of deleted rows from a node, and tracks when none is left (ADR 54).
+//! Erasure: removes the last copies of deleted rows from a node, and tracks when none is left
+//! (`docs/design/retention.md`).
 //!
 //! Compaction and tiering rewrite the segments. After that, rows can remain in the WAL, in files that a reader has pinned or
 //! a catch-up has received, in objects that a purged copy has replaced or that no replica references, and in the block

@@ -53,7 +53,7 @@ pub struct StoreOptions {
     /// trace segments.
     pub compact_fan_in: usize,
     /// Maximum size in bytes of a segment produced by compaction. Also determines the size classes of log and trace
-    /// segments (ADR 25).
+    /// segments (`docs/design/storage.md`).
     pub compact_bytes_max: u64,
     /// Time without new rows after which a time window is idle, and is fully compacted and compressed.
     pub full_compaction_after: Duration,

@@ -1,4 +1,4 @@
-//! The saved views and boards of the console (`docs/adr/0064-saved-views-and-console-alerts.md`).
+//! The saved views and boards of the console (`docs/design/tools.md`).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

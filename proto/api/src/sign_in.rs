@@ -1,4 +1,4 @@
-//! Sign-in to the console with OpenID Connect (`docs/adr/0065-sign-in-with-openid-connect.md`).
+//! Sign-in to the console with OpenID Connect (`docs/design/security.md`).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

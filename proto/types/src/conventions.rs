@@ -1,4 +1,5 @@
-//! The one table of the attributes and words with which senders report errors and name peers (ADR 77).
+//! The one table of the attributes and words with which senders report errors and name peers
+//! (`docs/design/query-semantics.md`).
 //!
 //! It covers OpenTelemetry's current and former semantic conventions, OpenTracing, Datadog, ECS, Envoy and syslog. Each
 //! list is in order of precedence. A unit test of the console compares its copy with this file.

@@ -1,4 +1,4 @@
-//! The format edition, which keeps incompatible development builds apart (ADR 39).
+//! The format edition, which keeps incompatible development builds apart (`docs/design/foundations.md`).
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Rollup resolutions (`docs/adr/0030-rollups.md`), and the [internal tenants](crate::internal_tenant) that hold each.
+//! Rollup resolutions (`docs/design/derived-data.md`), and the [internal tenants](crate::internal_tenant) that hold
+//! each.
 
 use serde::{Deserialize, Serialize};
 

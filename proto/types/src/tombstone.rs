@@ -1,7 +1,7 @@
-//! Tombstones: the records of deletions by query (`docs/adr/0054-deletion-by-query.md`).
+//! Tombstones: the records of deletions by query (`docs/design/retention.md`).
 //!
 //! A row is deleted if a tombstone selects it, whenever and however it arrives, until an operator lifts the tombstone
-//! (`docs/adr/0073-writes-after-a-deletion.md`).
+//! (`docs/design/retention.md`).
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The number of shards that each tenant uses in a layout (`docs/adr/0092-tenant-widths.md`).
+//! The number of shards that each tenant uses in a layout (`docs/design/cluster.md`).
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -228,7 +228,7 @@ pub(super) const RULES: &[Scenario] = &[
     },
     Scenario {
         name: "one-node-is-slow",
-        known_from: "ADR 42",
+        known_from: "docs/design/query-execution.md",
         what: "a storage node communicates for a tenth of each second, so that leaves and read barriers are hedged",
         shape: three_without_moves,
         faults: |script| {
@@ -522,7 +522,7 @@ pub(super) const RULES: &[Scenario] = &[
     },
     Scenario {
         name: "rolling-upgrade-with-a-rollback",
-        known_from: "ADR 39",
+        known_from: "docs/design/foundations.md",
         what: "all nodes restart into the next release; one is rolled back before the feature level rises",
         shape: with_alternating_releases,
         faults: |script| {

@@ -1,4 +1,5 @@
-//! A front's cache of recently received series, which spares it decoding and sending their labels (ADR 23).
+//! A front's cache of recently received series, which spares it decoding and sending their labels
+//! (`docs/design/storage.md`).
 //!
 //! New series of a write become a *series list*: a definition that replicas cache. The cache maps the undecoded bytes
 //! that describe a series to its position in such a list, and a batch references it by that position.

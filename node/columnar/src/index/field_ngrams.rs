@@ -1,4 +1,4 @@
-//! The n-grams of a page's *fields*: all its strings other than the log bodies (ADR 79).
+//! The n-grams of a page's *fields*: all its strings other than the log bodies (`docs/design/storage.md`).
 //!
 //! Fields have fewer n-grams than bodies, to keep flushes cheap. A word has only those of four letters. An identifier has only
 //! those at every fourth position, so a search tries each of the four alignments.

@@ -1,4 +1,5 @@
-//! Skip indexes of log and trace segments, which let a scan prune pages without reading them (ADR 18).
+//! Skip indexes of log and trace segments, which let a scan prune pages without reading them
+//! (`docs/design/storage.md`).
 //!
 //! Each page has a [`PageSummary`] with zone maps in the segment's directory, and up to five Bloom filters.
 //! Log segments also have a [`text`] index, and trace segments a [`TraceFilter`] and dictionaries that answer name and

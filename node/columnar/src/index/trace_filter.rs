@@ -1,4 +1,4 @@
-//! A blocked Bloom filter of all trace ids in a segment (ADR 66).
+//! A blocked Bloom filter of all trace ids in a segment (`docs/design/storage.md`).
 //!
 //! A lookup by trace id has no time range, so it tests every segment. The filter stays on local disk when its segment is
 //! tiered, the manifest locates it, and each block has its own checksum. A test therefore takes one small read, and

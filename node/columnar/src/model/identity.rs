@@ -85,8 +85,9 @@ const SPREAD: u64 = 4;
 const CONTENT_MARKER: u64 = u64::from_be_bytes(*b"content\0");
 
 impl RequestId {
-    /// Returns the id of a log record that is identified by its content instead of its request (ADR 37). `hash` must
-    /// cover the record's stream and time. The shard of a stream's records changes about every 4 s of event time.
+    /// Returns the id of a log record that is identified by its content instead of its request
+    /// (`docs/design/ingest.md`). `hash` must cover the record's stream and time. The shard of a stream's records
+    /// changes about every 4 s of event time.
     pub fn of_content(hash: u64, time_unix_nano: u64) -> Self {
         RequestId((u128::from(hash) << 64) | u128::from(CONTENT_MARKER + (time_unix_nano >> 32) % SPREAD))
     }

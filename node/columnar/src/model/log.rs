@@ -21,7 +21,8 @@ pub struct LogRecord {
     pub trace_id: [u8; 16],
     pub span_id: [u8; 8],
     /// When a front received the record; 0 if not recorded. Not part of OTLP. It orders records with equal timestamps,
-    /// and belongs to neither their key nor their value, because each attempt of a request has its own (ADR 37).
+    /// and belongs to neither their key nor their value, because each attempt of a request has its own
+    /// (`docs/design/ingest.md`).
     pub arrival_unix_nano: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Prometheus native histograms (<https://prometheus.io/docs/specs/native_histograms/>).
 //!
 //! OpenTelemetry's exponential histogram cannot represent them: their counts can be fractions, their buckets are sparse
-//! or have custom bounds, and a series can alternate between them and floats. See `docs/adr/0036-remote-write.md`.
+//! or have custom bounds, and a series can alternate between them and floats. See `docs/design/ingest.md`.
 
 use std::ops::RangeInclusive;
 

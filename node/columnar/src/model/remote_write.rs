@@ -1,4 +1,4 @@
-//! How the parts of Prometheus remote write that OpenTelemetry lacks are stored (`docs/adr/0036-remote-write.md`). The
+//! How the parts of Prometheus remote write that OpenTelemetry lacks are stored (`docs/design/ingest.md`). The
 //! decoder writes these representations and PromQL reads them, so they must never change.
 
 use super::{Attributes, Metric, MetricKind};

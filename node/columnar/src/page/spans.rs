@@ -12,7 +12,7 @@ use crate::column::{Column, FormatError, Selection, Table, TableWriter, bytes, i
 use crate::entities::collect;
 use crate::model::{Span, SpanEvent, SpanLink, SpanRow, Stream};
 
-/// The identity of a span (ADR 6).
+/// The identity of a span (`docs/design/ingest.md`).
 pub const KEY_COLUMNS: [Column; 3] = [TRACE_ID, SPAN_ID, KIND];
 
 pub const TRACE_ID: Column = Column::first(2);

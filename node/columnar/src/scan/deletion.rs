@@ -1,4 +1,4 @@
-//! The interface through which a store evaluates the query of a deletion (ADR 54).
+//! The interface through which a store evaluates the query of a deletion (`docs/design/retention.md`).
 
 use oteld_types::tombstone::Deletion;
 

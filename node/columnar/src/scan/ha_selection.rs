@@ -1,4 +1,4 @@
-//! Deduplicates the samples that several Prometheus HA replicas wrote to one series (`docs/adr/0036-remote-write.md`).
+//! Deduplicates the samples that several Prometheus HA replicas wrote to one series (`docs/design/ingest.md`).
 //!
 //! A sample is hidden if a preferred replica has one within 1.5 scrape intervals. The rule is local in time and depends
 //! only on the stored points, so it needs no election, and neither the front nor the order of arrival matters.

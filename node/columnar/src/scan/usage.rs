@@ -1,4 +1,4 @@
-//! The stored sizes of a snapshot, by tenant, series and row (ADR 56).
+//! The stored sizes of a snapshot, by tenant, series and row (`docs/design/retention.md`).
 
 use std::collections::BTreeSet;
 

@@ -18,7 +18,7 @@ use super::{DecodeError, Decoder, unknown};
 const UID_ATTRIBUTE: &str = "log.record.uid";
 
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
-/// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request (ADR 59).
+/// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request (`docs/design/ingest.md`).
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Records, DecodeError> {
     let mut columns = decoder.columns(Signal::Logs, reader.remaining().len())?;
     let mut record = LogCells::default();

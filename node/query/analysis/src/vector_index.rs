@@ -1,5 +1,5 @@
 //! Keeps the vectors of stored traces in memory between queries. They are derived data: a query first recomputes those of
-//! the traces that have spans in new segments or memtable batches. See ADR 27.
+//! the traces that have spans in new segments or memtable batches. See `docs/design/query-semantics.md`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

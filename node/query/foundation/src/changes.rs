@@ -1,4 +1,5 @@
-//! Finds the event times at which a tenant's rows may differ from those of an earlier read (ADR 83).
+//! Finds the event times at which a tenant's rows may differ from those of an earlier read
+//! (`docs/design/query-execution.md`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;

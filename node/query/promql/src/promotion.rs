@@ -1,4 +1,4 @@
-//! Defines which attributes of a series become which labels (`docs/adr/0010-label-collisions.md`).
+//! Defines which attributes of a series become which labels (`docs/design/query-semantics.md`).
 //!
 //! The labels of a series depend only on the series and on the list of promoted resource attributes. A
 //! non-empty value of a label is one of the following, which an index can rely on:

@@ -1,4 +1,4 @@
-//! Plans aggregations that storage nodes compute while they scan (`docs/adr/0024-streaming-aggregation.md`).
+//! Plans aggregations that storage nodes compute while they scan (`docs/design/query-execution.md`).
 //!
 //! A storage node evaluates each series, adds it to a partial aggregate and discards it
 //! ([`super::streaming`]). The front merges the partial aggregates ([`super::execution`]).

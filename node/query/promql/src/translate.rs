@@ -4,9 +4,9 @@
 //!
 //! Resource attributes go to `target_info`, and some are also promoted to labels ([`super::promotion`]).
 //! Instrumentation scopes are hidden (`promote_scope_metadata` is off). Two rules differ, to avoid losing data:
-//! without `service.instance.id`, `instance` is inferred from other attributes
-//! (`docs/adr/0010-label-collisions.md`), and names in non-Latin scripts are not escaped
-//! (`docs/adr/0011-non-latin-names.md`). Names received by remote write are not translated.
+//! without `service.instance.id`, `instance` is inferred from other attributes,
+//! and names in non-Latin scripts are not escaped (`docs/design/query-semantics.md`). Names received by remote write
+//! are not translated.
 
 use std::borrow::Cow;
 

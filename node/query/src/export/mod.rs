@@ -1,4 +1,4 @@
-//! Reads the selected rows of a tenant in pages of bounded size (`docs/adr/0055-export.md`).
+//! Reads the selected rows of a tenant in pages of bounded size (`docs/design/object-storage.md`).
 //!
 //! Rows are ordered by shard, by window and by a key that follows the order of segments. A [`Cursor`] is a position in that
 //! order, so it stays valid on any replica, and across flushes, compactions and shard moves.

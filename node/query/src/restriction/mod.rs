@@ -1,4 +1,4 @@
-//! Restricts a query to the rows that some selectors permit (`docs/adr/0090-restricted-views.md`).
+//! Restricts a query to the rows that some selectors permit (`docs/design/security.md`).
 //!
 //! Invariant: the reply to a restricted request equals that of a store that has only the permitted rows, and no service
 //! statistics. The engines know nothing about it, because [`RestrictedScan`] hides the other rows from them.

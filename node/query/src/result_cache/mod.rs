@@ -1,4 +1,4 @@
-//! Caches the results of range queries on a front (`docs/adr/0083-result-cache-by-changes.md`).
+//! Caches the results of range queries on a front (`docs/design/query-execution.md`).
 //!
 //! An entry holds the [`DataVersion`] that its result was computed from. A later query asks the storage nodes which event
 //! times have changed since, and evaluates only the steps that read those. Invariant: the version is read before the rows, so

@@ -1,4 +1,4 @@
-//! The storage side of adaptive and tail sampling (`docs/adr/0031-sampling.md`).
+//! The storage side of adaptive and tail sampling (`docs/design/retention.md`).
 
 mod scan;
 #[cfg(test)]

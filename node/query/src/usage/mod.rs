@@ -1,4 +1,4 @@
-//! Storage usage: by tenant, and within a tenant by service, metric and log pattern (ADR 56).
+//! Storage usage: by tenant, and within a tenant by service, metric and log pattern (`docs/design/retention.md`).
 //!
 //! Sizes are in bytes, and include all replicas and the object store.
 

@@ -1,4 +1,5 @@
-//! The 95 % confidence intervals of aggregates that are estimated from a sample of whole traces (ADR 85).
+//! The 95 % confidence intervals of aggregates that are estimated from a sample of whole traces
+//! (`docs/design/query-execution.md`).
 //!
 //! The spans of a trace are sampled together, so the variance depends on the sums over each trace. It is estimated by the method
 //! of random groups (Wolter, "Introduction to Variance Estimation", 2007), which does not need a trace's spans to be adjacent.

@@ -35,7 +35,7 @@ const SPECULATIVE_CANDIDATES_MAX: usize = 128;
 pub struct SearchRequest {
     pub query: Spanset,
     /// Search range in Unix nanoseconds. A trace is discovered through spans that overlap the range, then
-    /// evaluated and summarized in full, unless it pauses for over an hour (ADR 76).
+    /// evaluated and summarized in full, unless it pauses for over an hour (`docs/design/query-semantics.md`).
     pub time_unix_nano: Range<u64>,
     /// Inclusive (minimum, maximum) duration of the whole trace.
     pub trace_duration_nanos: (u64, u64),

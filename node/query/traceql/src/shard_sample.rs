@@ -1,4 +1,4 @@
-//! Chooses the shards from which a metrics query is estimated (ADR 85).
+//! Chooses the shards from which a metrics query is estimated (`docs/design/query-execution.md`).
 //!
 //! A trace's shard is a hash of its id, so any shards are a uniform sample of whole traces. A query first reads a small sample,
 //! which tells how many shards it needs.

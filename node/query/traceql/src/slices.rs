@@ -1,4 +1,5 @@
-//! Splits the intervals of a metrics query into slices whose aggregates fit in the storage nodes' memory (ADR 68).
+//! Splits the intervals of a metrics query into slices whose aggregates fit in the storage nodes' memory
+//! (`docs/design/query-execution.md`).
 //!
 //! The first slice has all intervals, so most queries need one request.
 

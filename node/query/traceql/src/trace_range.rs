@@ -1,4 +1,4 @@
-//! Decides which spans beyond its time range a query on whole traces must read (ADR 76).
+//! Decides which spans beyond its time range a query on whole traces must read (`docs/design/query-semantics.md`).
 //!
 //! No span reveals that a child will start after its end, as the consumer of a queue does. A query therefore reads a margin
 //! around its range. A trace is complete if it has all its parents, and is idle in the outer part of that margin.

@@ -1,4 +1,4 @@
-//! Decides what the destinations of a tenant are told about its alerts (`docs/adr/0089-notifications.md`).
+//! Decides what the destinations of a tenant are told about its alerts (`docs/design/alerts.md`).
 //!
 //! The [`Policy`] has the tenant's destinations and silences. Its [`Ledger`] records the episodes of its alerts, and which
 //! destination has received their start and their end. The difference between the two is the next [`Message`].

@@ -1,4 +1,4 @@
-//! Exports the cluster's settings for a backup, and restores them (`docs/adr/0046-settings-in-backups.md`).
+//! Exports the cluster's settings for a backup, and restores them (`docs/design/object-storage.md`).
 
 mod export;
 mod select;

@@ -1,4 +1,4 @@
-//! The periodic jobs of adaptive and tail sampling (`docs/adr/0031-sampling.md`).
+//! The periodic jobs of adaptive and tail sampling (`docs/design/retention.md`).
 //!
 //! One reachable front does the work of each tenant. If several believe that they are responsible, work is repeated, but
 //! only one result takes effect, because both jobs commit by compare-and-set.

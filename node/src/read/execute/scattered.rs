@@ -1,4 +1,4 @@
-//! Searches the traces of several tenants as whole traces (`docs/adr/0091-queries-over-several-tenants.md`).
+//! Searches the traces of several tenants as whole traces (`docs/design/security.md`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
 /// How far from a search's range, or from a candidate, the other spans of a trace are sought. Same as the longest pause in a
-/// trace of one tenant (ADR 76).
+/// trace of one tenant (`docs/design/query-semantics.md`).
 const MARGIN_NANOS: u64 = 3_600_000_000_000;
 /// The number of traces that are fetched at once.
 const BATCH_TRACES: usize = 100;

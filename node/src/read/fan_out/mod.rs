@@ -1,5 +1,5 @@
 //! Query fan-out: sends one subquery (leaf request) to each of some storage nodes that together hold a tenant's shards
-//! (ADR 42).
+//! (`docs/design/query-execution.md`).
 
 mod small_queries;
 mod execution;

@@ -1,4 +1,4 @@
-//! Sends notifications to the destinations of tenants (`docs/adr/0089-notifications.md`).
+//! Sends notifications to the destinations of tenants (`docs/design/alerts.md`).
 //!
 //! One front owns each tenant. It updates the tenant's ledger from the states of the rules (`dispatch`), adds clues and links to
 //! the messages that are due (`compose`), formats them (`render`) and sends them (`transport`). Every front copies all ledgers,

@@ -1,4 +1,4 @@
-//! Decides when a replica that is in sync tails its peers (ADR 41).
+//! Decides when a replica that is in sync tails its peers (`docs/design/cluster.md`).
 //!
 //! Fronts send every batch to all replicas, so tailing usually finds nothing to fetch. It therefore runs at an interval,
 //! unless a query or a shard move waits for a position in the peer's WAL.

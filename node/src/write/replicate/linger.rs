@@ -1,5 +1,5 @@
 //! Gathers concurrent requests that are split among several replica sets, so that their small shares form one batch per
-//! set (ADR 41).
+//! set (`docs/design/cluster.md`).
 //!
 //! Requests *linger* until as many have arrived as were recently in progress at once, so a lone client never waits.
 //! The count covers all replica sets: one set alone would wait for requests that have no rows for it.

@@ -2,7 +2,7 @@
 //! deduplicated by their keys.
 //!
 //! A (shard, tenant) group whose rows all belong to one shard here is *adopted*: the replicas install its pages as they
-//! are (ADR 44). Other rows go through the normal write path.
+//! are (`docs/design/cluster.md`). Other rows go through the normal write path.
 
 mod error;
 mod selection;

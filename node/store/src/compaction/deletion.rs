@@ -1,4 +1,4 @@
-//! Finds the segments that must be rewritten without their deleted rows (ADR 54).
+//! Finds the segments that must be rewritten without their deleted rows (`docs/design/retention.md`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -234,7 +234,7 @@ impl Engine {
             || self.size_classes(&inputs[0]).is_some_and(|classes| bytes >= classes.complete_bytes)
     }
 
-    /// Same as [`Engine::is_final_merge`], for a flush of `batch_bytes` into one window (ADR 70).
+    /// Same as [`Engine::is_final_merge`], for a flush of `batch_bytes` into one window (`docs/design/storage.md`).
     fn is_final_flush(&self, signal: Signal, batch_bytes: u64) -> bool {
         let SizeClasses { complete_bytes, .. } = SizeClasses::new(self.options.compact_bytes_max);
         signal != Signal::Metrics && batch_bytes >= complete_bytes / 2

@@ -1,5 +1,6 @@
-//! Merges segments that have no (shard, tenant) group in common by copying their pages (ADR 44). This covers
-//! exporting shards, dropping shards, purging tenants, and joining the segments of shards that arrived separately.
+//! Merges segments that have no (shard, tenant) group in common by copying their pages (`docs/design/cluster.md`). This
+//! covers exporting shards, dropping shards, purging tenants, and joining the segments of shards that arrived
+//! separately.
 
 use std::collections::BTreeMap;
 

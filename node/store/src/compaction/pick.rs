@@ -26,7 +26,7 @@ pub(crate) struct SizeClasses {
     /// merged again unless it may have duplicates.
     pub complete_bytes: u64,
     /// So is a segment whose linked columns expand to this many bytes. A merge would hardly shrink them, and could exceed the
-    /// text that one segment can link (ADR 81).
+    /// text that one segment can link (`docs/design/storage.md`).
     pub complete_linked_bytes: u64,
 }
 

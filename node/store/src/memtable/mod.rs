@@ -38,7 +38,7 @@ const PART_OVERHEAD_BYTES: u64 = 256;
 const READS_WORTH_A_FLUSH: u64 = 32;
 
 /// The bounds of the size at which a memtable of log records and spans is flushed. Below the first, its segments would need two
-/// rounds of merges to become complete. At the second, they need none (ADR 70).
+/// rounds of merges to become complete. At the second, they need none (`docs/design/storage.md`).
 const RECORD_FLUSH_BYTES_MIN: u64 = 48 << 20;
 const RECORD_FLUSH_BYTES_MAX: u64 = 128 << 20;
 

@@ -1,4 +1,4 @@
-//! Evaluates tombstones into deletion vectors, which scans and merges then apply (ADR 54).
+//! Evaluates tombstones into deletion vectors, which scans and merges then apply (`docs/design/retention.md`).
 //!
 //! A tombstone is evaluated once per segment, by whichever query or compaction needs it first. Memtables change, so each
 //! scan evaluates the tombstones that overlap them. Tombstones that cover the same rows are evaluated together.

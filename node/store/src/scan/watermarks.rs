@@ -1,4 +1,5 @@
-//! Relates a snapshot to earlier ones of any replica, through the positions of their WALs (ADR 83).
+//! Relates a snapshot to earlier ones of any replica, through the positions of their WALs
+//! (`docs/design/query-execution.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -2,7 +2,7 @@
 //! retention, keeping the metadata of every segment would use too much memory.
 //!
 //! Tiered segments of spans take at most half of the capacity, so that a query of a month leaves room for the others
-//! (ADR 69).
+//! (`docs/design/object-storage.md`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The layout of a segment whose columns are stored in chunks, across pages (ADR 84).
+//! The layout of a segment whose columns are stored in chunks, across pages (`docs/design/storage.md`).
 //!
 //! ```text
 //! whole pages:    | page 0: time name kind | page 1: time name kind | page 2: time name kind |

@@ -1,4 +1,5 @@
-//! Deletion vectors: the positions of the rows that tombstones select in one segment or memtable (ADR 54).
+//! Deletion vectors: the positions of the rows that tombstones select in one segment or memtable
+//! (`docs/design/retention.md`).
 
 use std::ops::Range;
 use std::sync::Arc;

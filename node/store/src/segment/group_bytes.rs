@@ -1,4 +1,4 @@
-//! Divides the size of a segment among its shards and tenants, from the directory alone (ADR 56).
+//! Divides the size of a segment among its shards and tenants, from the directory alone (`docs/design/retention.md`).
 
 use oteld_columnar::model::internal_tenant::owner_of;
 use oteld_columnar::model::{Shard, Signal, Tenant};

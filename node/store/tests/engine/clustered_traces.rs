@@ -1,4 +1,5 @@
-//! Tests of compressed trace segments, whose pages hold similar traces instead of consecutive ids (ADR 53).
+//! Tests of compressed trace segments, whose pages hold similar traces instead of consecutive ids
+//! (`docs/design/storage.md`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

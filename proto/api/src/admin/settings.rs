@@ -1,4 +1,4 @@
-//! The settings in a backup, and the requests that export and restore them (`docs/adr/0046-settings-in-backups.md`).
+//! The settings in a backup, and the requests that export and restore them (`docs/design/object-storage.md`).
 //!
 //! | method and path | body | response body (200) |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Trace sampling policies, and the decisions that follow from them (`docs/adr/0031-sampling.md`).
+//! Trace sampling policies, and the decisions that follow from them (`docs/design/retention.md`).
 //!
 //! Every decision is a pure function of a policy and a trace, so all nodes and all retries decide alike.
 

@@ -1,4 +1,5 @@
-//! `otelctl migrate`: copies history from another server, and compares the counts (`docs/guides/migrating.md`, ADR 58).
+//! `otelctl migrate`: copies history from another server, and compares the counts (`docs/guides/migrating.md`,
+//! `docs/design/object-storage.md`).
 //!
 //! The reader requests one time slice after another from the source, and queues write requests. The writer sends them
 //! concurrently, and advances the checkpoint in their order. Every write can be repeated, so a failed slice starts over.

@@ -1,4 +1,5 @@
-//! Packs lines into Loki push requests, so that their identity in oteld depends only on their content (ADR 58).
+//! Packs lines into Loki push requests, so that their identity in oteld depends only on their content
+//! (`docs/design/object-storage.md`).
 
 use std::collections::BTreeMap;
 

@@ -82,8 +82,8 @@ impl Write {
             Write::Series(body) => (client.request(Method::POST, "/api/v1/write").body(body.clone()))
                 .header(CONTENT_TYPE, "application/x-protobuf")
                 .header(CONTENT_ENCODING, "snappy"),
-            // oteld stores an identical request again if its entries all have the same coarse timestamp (ADR 49). It
-            // ignores the additional field, which makes every request different.
+            // oteld stores an identical request again if its entries all have the same coarse timestamp
+            // (`docs/design/ingest.md`). It ignores the additional field, which makes every request different.
             Write::Subsecond(streams) => {
                 push().body(format!(r#"{{"streams":{streams},"attempt":"{}"}}"#, now_unix_nano()))
             }

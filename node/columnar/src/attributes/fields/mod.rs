@@ -1,4 +1,5 @@
-//! Field tables: the attributes or the structured bodies of a segment page, with one column per path and type (ADR 78).
+//! Field tables: the attributes or the structured bodies of a segment page, with one column per path and type
+//! (`docs/design/storage.md`).
 //!
 //! ```text
 //! order: {id: 7, paid: true}, retry: 1      columns: order (group), order.id, order.paid, retry

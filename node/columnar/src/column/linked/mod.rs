@@ -1,4 +1,4 @@
-//! Stores text that repeats across the columns and pages of a segment only once (`docs/adr/0081-linked-columns.md`).
+//! Stores text that repeats across the columns and pages of a segment only once (`docs/design/storage.md`).
 //!
 //! A *linked column* has *literals*, which are the bytes that were new when it was written, and a list of *copies* that
 //! rebuild the column from its own literals and those of earlier columns. `docs/format/segment.md` specifies the layout.

@@ -1,4 +1,5 @@
-//! The text index of a log segment: an inverted index that decides most line filters without reading bodies (ADR 50).
+//! The text index of a log segment: an inverted index that decides most line filters without reading bodies
+//! (`docs/design/storage.md`).
 //!
 //! A body is split at its variables into *fragments*. `user u17 not found after 3 ms` has the
 //! fragments `user `, ` not found after ` and ` ms`. Format strings produce few distinct fragments, so a segment can list

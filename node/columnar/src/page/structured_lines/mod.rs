@@ -1,5 +1,5 @@
 //! The log bodies that are JSON or logfmt lines. A segment page has them in a field table, whose keys are their source text,
-//! so that they come back byte for byte (ADR 82).
+//! so that they come back byte for byte (`docs/design/storage.md`).
 //!
 //! ```text
 //! {"user":{"id":7}, "msg":"ok"}      columns: `{` (group), `"user":{` (group), `"id":` (7), ` "msg":"` (ok)

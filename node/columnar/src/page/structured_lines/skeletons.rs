@@ -1,5 +1,5 @@
-//! Reads the structured lines that version 0.1.0 wrote (ADR 51). Each has a *skeleton*, which is the line with a hole in place
-//! of each value, and one value in each of the skeleton's *fields*.
+//! Reads the structured lines that version 0.1.0 wrote (`docs/design/storage.md`). Each has a *skeleton*, which is the
+//! line with a hole in place of each value, and one value in each of the skeleton's *fields*.
 
 use super::{AssembledLines, INVALID, LINE_BYTES_MAX, numbers};
 use crate::column::gather::{self, Positions, SparsePositions};

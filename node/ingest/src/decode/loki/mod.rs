@@ -1,8 +1,9 @@
 //! Loki push (grafana.com/docs/loki, "Loki HTTP API", "Ingest logs"; `docs/ingest-loki.md`).
 //!
 //! Stream labels become resource attributes, and structured metadata becomes record attributes. Clients merge their
-//! retries with newer entries, so an entry is identified by its content instead of its request (ADR 37). The
-//! exception is an entry whose timestamp is too coarse to tell a repeated line from a retry (ADR 49).
+//! retries with newer entries, so an entry is identified by its content instead of its request
+//! (`docs/design/ingest.md`). The exception is an entry whose timestamp is too coarse to tell a repeated line from a
+//! retry (`docs/design/ingest.md`).
 
 mod json;
 mod labels;

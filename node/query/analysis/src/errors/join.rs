@@ -1,4 +1,5 @@
-//! Joins exception records to their failed spans, so that each exception counts once (ADR 77).
+//! Joins exception records to their failed spans, so that each exception counts once
+//! (`docs/design/query-semantics.md`).
 //!
 //! The logs and the spans of a trace are in different shards, so this takes three rounds:
 //! 1. An [`ExceptionsRequest`] summarizes the exception records that have a span id.

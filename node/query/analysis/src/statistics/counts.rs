@@ -1,7 +1,7 @@
 //! Sums the counts of the stored aggregates by minute, which shows whether any were lost.
 //!
 //! Stored counts never decrease. If their sum is less than the one that a checkpoint recorded, a point is missing or was
-//! replaced with an earlier version. See `docs/adr/0047-checkpoints-count-their-data.md`.
+//! replaced with an earlier version. See `docs/design/derived-data.md`.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};

@@ -2,7 +2,7 @@
 //!
 //! Fronts compute the aggregates of each finished minute and store them as ordinary metrics ([`series`]), together with
 //! a checkpoint that fingerprints the rows they stem from ([`checkpoints`]). A reader uses the stored aggregates of the
-//! minutes whose checkpoint is current, and computes the others. See `docs/adr/0029-service-statistics.md`.
+//! minutes whose checkpoint is current, and computes the others. See `docs/design/derived-data.md`.
 
 mod distribution;
 mod calls;

@@ -1,4 +1,4 @@
-//! Operators on column batches that LogQL and TraceQL share (ADR 18).
+//! Operators on column batches that LogQL and TraceQL share (`docs/design/storage.md`).
 //!
 //! An aggregation maps each row to a group ([`Groups`]) and a time bucket ([`TimeBuckets`]), and updates the
 //! accumulator of that pair ([`Grid`]). Its memory depends on the size of the result, not on the row count. The

@@ -1,4 +1,5 @@
-//! Runs `json` and `logfmt` on the bodies that a page stores as columns, without printing their lines (ADR 78, ADR 82).
+//! Runs `json` and `logfmt` on the bodies that a page stores as columns, without printing their lines
+//! (`docs/design/storage.md`).
 //!
 //! The parser runs once per column that it may read, on a *probe*: a line with only that path, and a marker as its value. A
 //! label that gets the marker has the values of the column.

@@ -1,5 +1,5 @@
 //! Labels the streams and writers that have equal labels but are different senders. Runs on the front node; see
-//! `docs/adr/0010-label-collisions.md`.
+//! `docs/design/query-semantics.md`.
 
 use std::collections::BTreeSet;
 

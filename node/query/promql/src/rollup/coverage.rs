@@ -5,7 +5,7 @@
 //! The test needs no clock, and gives the same answer on any replica and after a restore.
 //!
 //! The checkpoint also has the number of blocks. They are in other shards and pages, so they can be lost without it
-//! (`docs/adr/0047-checkpoints-count-their-data.md`).
+//! (`docs/design/derived-data.md`).
 //!
 //! A deletion lowers both numbers. The checkpoint therefore has a digest of the day's tombstones. If that has changed, its numbers
 //! say nothing about losses, and the day is built again.

@@ -1,4 +1,4 @@
-//! Rollups: downsampled metrics that outlive the raw points and speed up long queries (`docs/adr/0030-rollups.md`).
+//! Rollups: downsampled metrics that outlive the raw points and speed up long queries (`docs/design/derived-data.md`).
 //!
 //! A rollup keeps the first and the last few samples of each bucket, and replaces the others with [`OmittedSamples`]. The
 //! evaluator treats it as an ordinary series and adds the summaries. The result is exact unless a window begins or ends

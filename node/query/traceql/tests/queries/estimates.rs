@@ -1,4 +1,5 @@
-//! Tests of the estimates from samples of shards: their confidence intervals must have the exact values (ADR 85).
+//! Tests of the estimates from samples of shards: their confidence intervals must have the exact values
+//! (`docs/design/query-execution.md`).
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 

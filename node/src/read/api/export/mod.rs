@@ -1,4 +1,4 @@
-//! The export endpoint: pages of stored rows, as OTLP (`docs/adr/0055-export.md`).
+//! The export endpoint: pages of stored rows, as OTLP (`docs/design/object-storage.md`).
 
 mod json;
 mod native_histogram;

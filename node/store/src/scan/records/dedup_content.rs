@@ -1,4 +1,4 @@
-//! Deduplication of log records with content ids during a scan (ADR 37).
+//! Deduplication of log records with content ids during a scan (`docs/design/ingest.md`).
 //!
 //! Each such record has an id of its own, so remembering all ids would take memory in proportion to the rows. Copies
 //! have the same stream and time, however. The ids of a page are therefore remembered only once another source has

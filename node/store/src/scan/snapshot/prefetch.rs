@@ -1,4 +1,4 @@
-//! Prefetches the columns that a scan will read from the next tiered pages (ADR 43).
+//! Prefetches the columns that a scan will read from the next tiered pages (`docs/design/object-storage.md`).
 //!
 //! Columns are read on first use, and each miss waits for the object store. Which columns a query uses is known only
 //! when it runs, so a scan expects those that it used of earlier pages.

@@ -1,4 +1,5 @@
-//! Attributes the bytes of segments to tenants, series and rows (ADR 56). Memtables are not counted.
+//! Attributes the bytes of segments to tenants, series and rows (`docs/design/retention.md`). Memtables are not
+//! counted.
 //!
 //! All sizes are those of the whole cluster: a replica stands for all replicas of its shards.
 

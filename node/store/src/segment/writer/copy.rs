@@ -1,4 +1,4 @@
-//! Copies (shard, tenant) groups between segments without decoding their rows (ADR 44).
+//! Copies (shard, tenant) groups between segments without decoding their rows (`docs/design/cluster.md`).
 //!
 //! Pages, zone maps and Bloom filters stay as they are. Only what depends on a group's position in its segment is
 //! rebuilt: the column of series or stream references, the linked columns, the dictionaries, the trace filter, the text

@@ -1,5 +1,5 @@
 //! Divides consecutive traces into pages of similar ones, so that a scan for errors or for one service can prune pages
-//! (`docs/adr/0053-clustered-traces.md`).
+//! (`docs/design/storage.md`).
 
 use std::mem;
 use std::ops::Range;

@@ -128,7 +128,7 @@ fn ha_series_ends_when_both_replicas_end_it() {
             assert_eq!(cluster.instant("count(build)", seconds), [1.0], "{seconds}");
         }
 
-        // Until the second marker arrives, the first one cannot be told from a failed scrape (ADR 36).
+        // Until the second marker arrives, the first one cannot be told from a failed scrape (`docs/design/ingest.md`).
         let mut cluster = Cluster::default();
         let so_far = vec![
             series(&format!("build{{__replica__={first},v=1}}"), &[(10, 1.0), (25, STALE)]),
