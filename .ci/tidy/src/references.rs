@@ -1,7 +1,7 @@
-//! Checks the references to files, protocol rules, design decisions and planted bugs.
+//! Checks the references to files, protocol rules, design pages and planted bugs.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::path::PathBuf;
 
 use crate::fail_with;
 use crate::tree::{TIDY, documents, files_below, members, read, root, rust_files};
@@ -217,24 +217,109 @@ fn invalid_protocol_citation_is_detected() {
     }
 }
 
-#[test]
-fn adrs_are_consecutive_and_have_all_sections() {
-    let mut names: Vec<String> = fs::read_dir(root().join("docs/adr"))
-        .expect("docs/adr")
-        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
-        .collect();
-    names.sort();
-    let mut findings = Vec::new();
-    for (index, name) in names.iter().enumerate() {
-        if !name.starts_with(&format!("{:04}-", index + 1)) {
-            findings.push(format!("{name}: expected number {:04}", index + 1));
+/// The paragraphs that follow the description of each topic on a design page.
+const TOPIC_PARTS: [&str; 2] = ["**Rejected.** ", "**Consequences.** "];
+
+fn design_pages() -> Vec<PathBuf> {
+    let pages = files_below(&["docs/design".to_owned()], "md");
+    assert!(pages.len() >= 12, "docs/design has {} pages only", pages.len());
+    pages
+}
+
+/// Returns the heading and the text of each topic of a design page.
+fn topics_in(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.split("\n## ").skip(1).map(|topic| topic.split_once('\n').unwrap_or((topic, "")))
+}
+
+/// Reports the parts that the topics of a design page lack.
+fn missing_parts(page: &str) -> Vec<String> {
+    let mut missing = Vec::new();
+    if topics_in(page).next().is_none() {
+        missing.push("no topic".to_owned());
+    }
+    for (heading, text) in topics_in(page) {
+        let text = text.trim_start();
+        if text.is_empty() || TOPIC_PARTS.iter().any(|part| text.starts_with(part)) {
+            missing.push(format!("{heading}: no description"));
         }
-        let text = read(&root().join("docs/adr").join(name));
-        for part in ["## Context", "## Decision", "## Rejected", "## Consequences"] {
-            if !text.contains(part) {
-                findings.push(format!("{name}: no {part:?}"));
+        for part in TOPIC_PARTS {
+            if !text.lines().any(|line| line.starts_with(part)) {
+                missing.push(format!("{heading}: no paragraph that starts with {part:?}"));
             }
         }
     }
-    fail_with("docs/adr", &findings);
+    missing
+}
+
+#[test]
+fn design_pages_are_listed_and_have_all_parts() {
+    let index = read(&root().join("docs/README.md"));
+    let listed: BTreeSet<PathBuf> = links_in(&index).map(|link| PathBuf::from("docs").join(link)).collect();
+    let mut findings = Vec::new();
+    for page in design_pages() {
+        if !listed.contains(&page) {
+            findings.push(format!("{}: not listed in docs/README.md", page.display()));
+        }
+        let missing = missing_parts(&read(&root().join(&page))).into_iter();
+        findings.extend(missing.map(|missing| format!("{}: {missing}", page.display())));
+    }
+    fail_with("incomplete design pages", &findings);
+}
+
+#[test]
+fn incomplete_design_page_is_detected() {
+    for (page, missing) in [
+        ("# Area\n## Topic\nHow.\n\n**Rejected.** This.\n\n**Consequences.** That.\n", 0),
+        ("# Area\nHow.\n", 1),
+        ("# Area\n## Topic\n**Rejected.** This.\n\n**Consequences.** That.\n", 1),
+        ("# Area\n## One\nHow.\n\n**Rejected.** This.\n## Two\nHow.\n\n**Consequences.** That.\n", 2),
+    ] {
+        assert_eq!(missing_parts(page).len(), missing, "{page}");
+    }
+}
+
+/// Returns the fragment by which a link refers to a heading.
+fn fragment_of(heading: &str) -> String {
+    let mut fragment = heading.to_lowercase().replace(' ', "-");
+    fragment.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
+    fragment
+}
+
+/// Returns every way to refer to a design page or a topic: `cluster.md` and `cluster.md#shards`.
+fn design_targets() -> BTreeSet<String> {
+    let mut targets = BTreeSet::new();
+    for page in design_pages() {
+        let name = page.file_name().expect("a page is a file").to_string_lossy().into_owned();
+        let text = read(&root().join(&page));
+        targets.extend(topics_in(&text).map(|(heading, _)| format!("{name}#{}", fragment_of(heading))));
+        targets.insert(name);
+    }
+    targets
+}
+
+/// Extracts the page and any fragment after each `prefix`. References to other folders are omitted.
+fn pages_named_after<'a>(prefix: &'a str, text: &'a str) -> impl Iterator<Item = &'a str> {
+    let ends_name = |c: char| !c.is_ascii_alphanumeric() && !"-_.#/".contains(c);
+    let names = text.split(prefix).skip(1).filter_map(move |rest| rest.split(ends_name).next());
+    names.map(|name| name.trim_end_matches('.')).filter(|name| name.contains(".md") && !name.contains('/'))
+}
+
+#[test]
+fn design_citations_are_valid() {
+    let targets = design_targets();
+    let code = rust_files().into_iter().chain(files_below(&members(), "proto"));
+    let mut findings = Vec::new();
+    let mut citations = 0;
+    for file in code.chain(documents()).filter(|file| !file.starts_with(TIDY)) {
+        // Design pages link to each other without the folder.
+        let prefix = if file.starts_with("docs/design") { "](" } else { "design/" };
+        for cited in pages_named_after(prefix, &read(&root().join(&file))) {
+            citations += 1;
+            if !targets.contains(cited) {
+                findings.push(format!("{}: {cited}", file.display()));
+            }
+        }
+    }
+    assert!(citations > 100, "the design pages are cited {citations} times only");
+    fail_with("references to missing design pages or topics", &findings);
 }
