@@ -8,7 +8,7 @@ use super::ClusterState;
 use crate::command::{Applied, Command, Rejected};
 
 /// Highest feature level that this binary supports, and the level of a new cluster. Rises at most once per release.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// A format, command or RPC that the previous release would reject or misread. Check [`ClusterState::supports`] before
 /// using one.
