@@ -103,7 +103,7 @@ impl Client {
         file: impl Into<Body>,
     ) -> Result<RestoreProgress, ClientError> {
         let url = self.url(RESTORE_PATH);
-        let request = self.http.post(url.clone()).query(parameters);
+        let request = self.uploads.post(url.clone()).query(parameters);
         let request = request.header(header::CONTENT_TYPE, SEGMENT_TYPE).body(file);
         let mut answer = Download::start_expecting_ok(request, &url).await?;
         let mut line = Vec::new();

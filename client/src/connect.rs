@@ -10,6 +10,8 @@ use super::{Client, ClientError, root_cause};
 
 /// Before it responds, a node may need minutes to flush for a snapshot or to download an object.
 const TRANSFER_READ_TIMEOUT: Duration = Duration::from_secs(330);
+/// A read timeout includes the time to send the request, whose body may come from a bucket over a slow link.
+const UPLOAD_READ_TIMEOUT: Duration = Duration::from_hours(2);
 const TRANSFER_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a client and a node authenticate each other.
@@ -36,30 +38,41 @@ impl Client {
         credentials: Credentials,
         timeout: Option<Duration>,
     ) -> Result<Client, ClientError> {
-        let Credentials { token, authorities, identity } = credentials;
-        let url = parse_endpoint(endpoint, !authorities.is_empty() || identity.is_some())?;
-        let mut headers = HeaderMap::new();
-        if let Some(token) = token {
-            let invalid = |_| ClientError::Invalid("the token contains invalid characters".to_owned());
-            let mut value = HeaderValue::try_from(format!("Bearer {}", token.expose())).map_err(invalid)?;
-            value.set_sensitive(true);
-            headers.insert(AUTHORIZATION, value);
+        let prefers_tls = !credentials.authorities.is_empty() || credentials.identity.is_some();
+        let url = parse_endpoint(endpoint, prefers_tls)?;
+        let builder = reqwest::Client::builder;
+        if let Some(timeout) = timeout {
+            let http = build(builder().timeout(timeout).connect_timeout(timeout), &url, credentials)?;
+            return Ok(Client { uploads: http.clone(), http, endpoint: url, tenant: None });
         }
-        // Parallel transfers get a connection each.
-        let mut http = reqwest::Client::builder().no_proxy().http1_only().default_headers(headers);
-        http = match timeout {
-            Some(timeout) => http.timeout(timeout).connect_timeout(timeout),
-            None => http.read_timeout(TRANSFER_READ_TIMEOUT).connect_timeout(TRANSFER_CONNECT_TIMEOUT),
-        };
-        // Load system certificates only if they are needed: minimal containers have none.
-        if url.scheme() == "http" || !authorities.is_empty() {
-            http = http.tls_certs_only(authorities);
-        }
-        let http = identity.into_iter().fold(http, reqwest::ClientBuilder::identity).build();
-        let http =
-            http.map_err(|error| ClientError::Invalid(format!("cannot set up TLS: {}", root_cause(&error))))?;
-        Ok(Client { http, endpoint: url, tenant: None })
+        let [http, uploads] = [TRANSFER_READ_TIMEOUT, UPLOAD_READ_TIMEOUT].map(|timeout| {
+            let builder = builder().read_timeout(timeout).connect_timeout(TRANSFER_CONNECT_TIMEOUT);
+            build(builder, &url, credentials.clone())
+        });
+        Ok(Client { http: http?, uploads: uploads?, endpoint: url, tenant: None })
     }
+}
+
+fn build(
+    builder: reqwest::ClientBuilder,
+    url: &Url,
+    Credentials { token, authorities, identity }: Credentials,
+) -> Result<reqwest::Client, ClientError> {
+    let mut headers = HeaderMap::new();
+    if let Some(token) = token {
+        let invalid = |_| ClientError::Invalid("the token contains invalid characters".to_owned());
+        let mut value = HeaderValue::try_from(format!("Bearer {}", token.expose())).map_err(invalid)?;
+        value.set_sensitive(true);
+        headers.insert(AUTHORIZATION, value);
+    }
+    // Parallel transfers get a connection each.
+    let mut http = builder.no_proxy().http1_only().default_headers(headers);
+    // Load system certificates only if they are needed: minimal containers have none.
+    if url.scheme() == "http" || !authorities.is_empty() {
+        http = http.tls_certs_only(authorities);
+    }
+    let http = identity.into_iter().fold(http, reqwest::ClientBuilder::identity).build();
+    http.map_err(|error| ClientError::Invalid(format!("cannot set up TLS: {}", root_cause(&error))))
 }
 
 fn parse_endpoint(endpoint: &str, prefers_tls: bool) -> Result<Url, ClientError> {

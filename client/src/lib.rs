@@ -62,6 +62,8 @@ use oteld_types::widths::TenantWidths;
 #[derive(Clone, Debug)]
 pub struct Client {
     http: reqwest::Client,
+    /// For requests whose body can take long to send.
+    uploads: reqwest::Client,
     endpoint: Url,
     tenant: Option<String>,
 }

@@ -79,7 +79,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "node/rules",
         ],
     ),
-    ("client", &["proto/types", "proto/api", "node/rules", "node/query"]),
+    ("client", &["proto/types", "proto/api", "env", "node/rules", "node/query"]),
     (
         "jepsen-lite",
         &["proto/types", "proto/api", "env", "cluster", "node", "node/columnar", "node/store", "node/query"],

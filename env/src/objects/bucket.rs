@@ -23,9 +23,10 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::connect::{MountMarker, connect, parse};
+use super::connect::{MountMarker, Timeouts, connect, parse};
 use super::reader::{CachedReader, truncated};
-use super::{BlockCacheOptions, Object, ObjectReads, Objects, OpenBlockCache, ReadPart};
+use super::responses::{delete_object, is_archived, root_cause};
+use super::{ARCHIVED, BlockCacheOptions, Object, ObjectReads, Objects, OpenBlockCache, ReadPart};
 use crate::tasks::THREAD_KEEP_ALIVE;
 
 /// Dedicated runtime for object store and cache I/O, so that blocking callers cannot starve it.
@@ -34,6 +35,16 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     runtime.worker_threads(1).thread_name("oteld-objects").thread_keep_alive(THREAD_KEEP_ALIVE).enable_all();
     runtime.build().expect("a process can have one more thread")
 });
+
+/// Retries can be short, because failed uploads are attempted again later.
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(3),
+    response: Duration::from_secs(20),
+    retry: Duration::from_secs(10),
+};
+
+/// The parts in flight take 135 s at 1 Mbit/s.
+const UPLOAD_TIMEOUTS: Timeouts = Timeouts { response: Duration::from_secs(180), ..TIMEOUTS };
 
 /// Timeout of one object store read. It is short enough that a query can still try other replicas afterwards.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +59,8 @@ const PART_BYTES: usize = 8 << 20;
 #[derive(Debug)]
 pub(super) struct Bucket {
     store: Arc<dyn ObjectStore>,
+    /// The same store, with [`UPLOAD_TIMEOUTS`].
+    uploads: Arc<dyn ObjectStore>,
     url: String,
     /// The marker file that detects a missing mount, if the store is a directory.
     mark: Option<MountMarker>,
@@ -65,20 +78,6 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.block_on(work)
 }
 
-/// Returns the innermost cause of `error` on one line, with an XML response body reduced to its error code. The outer
-/// errors only add the request URL and timings, which differ between replicas.
-fn root_cause(mut error: &dyn std::error::Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    let text = error.to_string();
-    let summary = text.split(['<', '\n']).next().unwrap_or_default().trim_end_matches([':', ' ']);
-    match text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")) {
-        Some((code, _)) => format!("{summary} ({code})"),
-        None => summary.to_owned(),
-    }
-}
-
 impl Bucket {
     pub(super) fn open(
         url: &str,
@@ -91,10 +90,12 @@ impl Bucket {
         let named = parse(url).map_err(|error| cannot(&error))?;
         std::fs::create_dir_all(&cache.dir)?;
         let mark = MountMarker::put(named, &cache.dir).map_err(|error| cannot(&error))?;
-        let store = connect(named).map_err(|error| cannot(&error))?;
+        let store = connect(url, TIMEOUTS).map_err(|error| cannot(&error))?;
+        let uploads = connect(url, UPLOAD_TIMEOUTS).map_err(|error| cannot(&error))?;
         let reader = open_cache.map(|open| wait(open(cache.clone()))).transpose()?.map(CachedReader::new);
         Ok(Bucket {
             store,
+            uploads,
             url: url.to_owned(),
             mark,
             reader,
@@ -117,7 +118,8 @@ impl Bucket {
         };
         // The throttle supports only responses that are streams.
         let streaming = ChunkedStore::new(self.store, PART_BYTES);
-        Bucket { store: Arc::new(ThrottledStore::new(streaming, config)), ..self }
+        let store = Arc::new(ThrottledStore::new(streaming, config));
+        Bucket { store, uploads: Arc::new(ThrottledStore::new(self.uploads, config)), ..self }
     }
 
     /// Returns a function that counts a failed request and converts its error.
@@ -126,6 +128,7 @@ impl Bucket {
         let errors = self.errors.clone();
         move |error| {
             let kind = match error {
+                _ if is_archived(&error) => ARCHIVED,
                 Error::NotFound { .. } => io::ErrorKind::NotFound,
                 Error::PermissionDenied { .. } => io::ErrorKind::PermissionDenied,
                 _ => io::ErrorKind::Other,
@@ -220,18 +223,18 @@ impl Bucket {
         }
         if object.bytes <= PART_BYTES as u64 {
             return read_parts(object, read, |whole| {
-                match wait(self.store.put_opts(&path, whole.clone().into(), PutMode::Create.into())) {
+                match wait(self.uploads.put_opts(&path, whole.clone().into(), PutMode::Create.into())) {
                     // The first attempt of a retried request may have created the object.
                     Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
                     Err(error) if is_unsupported(&error) => {
-                        wait(self.store.put(&path, whole.into())).map(drop).map_err(&failed)
+                        wait(self.uploads.put(&path, whole.into())).map(drop).map_err(&failed)
                     }
                     Err(error) => Err(failed(error)),
                 }
             });
         }
         let mut writer =
-            BufWriter::with_capacity(self.store.clone(), path, PART_BYTES).with_max_concurrency(2);
+            BufWriter::with_capacity(self.uploads.clone(), path, PART_BYTES).with_max_concurrency(2);
         let hash = read_parts(object, read, |part| wait(writer.put(part)).map_err(&failed));
         if hash.is_ok() {
             wait(writer.shutdown())
@@ -243,8 +246,7 @@ impl Bucket {
         hash
     }
 
-    /// Downloads an object and returns its size and hash. Uses range requests, so that a large object does
-    /// not exceed the per-request timeout.
+    /// Downloads an object and returns its size and hash. Uses range requests, which bound the memory.
     async fn sum(&self, object: &Object) -> object_store::Result<(u64, u64)> {
         let path = Path::from(object.name.as_str());
         let mut at = 0;
@@ -344,10 +346,7 @@ impl Objects for Bucket {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.check_mounted()?;
-        match wait(self.store.delete(&Path::from(name))) {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("remove", name)(error)),
-        }
+        wait(delete_object(&*self.store, &Path::from(name))).map_err(self.failed("remove", name))
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<Object>> {
@@ -464,13 +463,5 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "{error}");
         bucket.read_uncached(&intact, 50, &mut [0; 8]).unwrap();
         assert_eq!(bucket.errors(), 0);
-    }
-
-    #[test]
-    fn an_xml_error_body_is_reduced_to_its_code() {
-        let response = "403 Forbidden: <?xml version=\"1.0\"?>\n<Error><Code>AccessDenied</Code></Error>";
-        let error = object_store::Error::Generic { store: "S3", source: response.into() };
-        assert_eq!(root_cause(&error), "403 Forbidden (AccessDenied)");
-        assert_eq!(root_cause(&io::Error::other("connection refused")), "connection refused");
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
@@ -17,11 +17,18 @@ use thiserror::Error;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Maximum total time for retrying a request. It can be short because failed uploads are attempted again
-/// later.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a directory may take to show whether it is mounted.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The time limits of a client. Variables such as `AWS_TIMEOUT` take precedence.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    pub connect: Duration,
+    /// The limit for sending a request and receiving its status, and for each pause in its response.
+    pub response: Duration,
+    /// A failed request is repeated for so long.
+    pub retry: Duration,
+}
 
 /// A parsed object store URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +124,7 @@ impl MountMarker {
     /// mount marker file exists, and a mount error otherwise.
     pub(super) async fn explain(self, not_found: io::Error) -> io::Error {
         // Check on a blocking thread, since a hung file system blocks the caller.
-        match timeout(REQUEST_TIMEOUT, spawn_blocking(move || self.check())).await {
+        match timeout(MOUNT_TIMEOUT, spawn_blocking(move || self.check())).await {
             Ok(Ok(Ok(()))) => not_found,
             Ok(Ok(Err(gone))) => gone,
             Ok(Err(_)) | Err(_) => io::Error::other("timed out accessing the object store directory"),
@@ -139,28 +146,40 @@ impl MountMarker {
     }
 }
 
-/// Creates a client for the object store. Credentials, region, account and endpoint come from the standard
+/// Creates a client for a URL that [`check_url`] accepts. Credentials, region, account and endpoint come from the standard
 /// AWS, Google or Azure environment variables, or from the instance role.
-pub(super) fn connect(named: StoreLocation<'_>) -> Result<Arc<dyn ObjectStore>, Error> {
-    let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    match named {
+///
+/// # Errors
+/// Fails if the URL or a variable is malformed, or a directory does not exist.
+pub fn connect(url: &str, timeouts: Timeouts) -> Result<Arc<dyn ObjectStore>, Error> {
+    let retry = RetryConfig { retry_timeout: timeouts.retry, ..RetryConfig::default() };
+    // Objects are deleted one at a time, and compatible servers often lack the call that deletes several.
+    match parse(url).map_err(|error| Error::Generic { store: "URL", source: error.into() })? {
         StoreLocation::Directory(dir) => {
             Ok(Arc::new(LocalFileSystem::new_with_prefix(dir)?.with_fsync(true)))
         }
         StoreLocation::S3(bucket, folder) => {
-            let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-            let endpoint = store.get_config_value(&AmazonS3ConfigKey::Endpoint);
-            Ok(in_folder(store.with_client_options(client(endpoint)).build()?, folder))
+            let mut store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+            let endpoint = store.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
+            let endpoint = endpoint.or_else(|| store.get_config_value(&AmazonS3ConfigKey::Endpoint));
+            // A bucket with Object Lock rejects uploads without a checksum. Compatible servers may reject those with one.
+            if endpoint.is_none() && store.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+                store = store.with_checksum_algorithm(Checksum::SHA256);
+            }
+            let options = client_options("AWS_", endpoint, timeouts);
+            Ok(in_folder(store.with_disable_bulk_delete(true).with_client_options(options).build()?, folder))
         }
         StoreLocation::Google(bucket, folder) => {
             let store = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry);
-            let endpoint = store.get_config_value(&GoogleConfigKey::BaseUrl);
-            Ok(in_folder(store.with_client_options(client(endpoint)).build()?, folder))
+            let options =
+                client_options("GOOGLE_", store.get_config_value(&GoogleConfigKey::BaseUrl), timeouts);
+            Ok(in_folder(store.with_disable_bulk_delete(true).with_client_options(options).build()?, folder))
         }
         StoreLocation::Azure(container, folder) => {
             let store = MicrosoftAzureBuilder::from_env().with_container_name(container).with_retry(retry);
-            let endpoint = store.get_config_value(&AzureConfigKey::Endpoint);
-            Ok(in_folder(store.with_client_options(client(endpoint)).build()?, folder))
+            let options =
+                client_options("AZURE_", store.get_config_value(&AzureConfigKey::Endpoint), timeouts);
+            Ok(in_folder(store.with_client_options(options).build()?, folder))
         }
     }
 }
@@ -169,14 +188,23 @@ fn in_folder(store: impl ObjectStore, folder: &str) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(store, folder))
 }
 
-/// Returns the HTTP client options for an object store with an optional custom `endpoint`.
-fn client(endpoint: Option<String>) -> ClientOptions {
-    ClientOptions::new()
+/// Returns the HTTP client options for an object store whose variables start with `prefix`.
+fn client_options(prefix: &str, endpoint: Option<String>, timeouts: Timeouts) -> ClientOptions {
+    let mut options = ClientOptions::new()
         .with_allow_http(true)
         // Skip system certificates for plain HTTP: loading them fails in minimal containers that have none.
         .with_no_system_certificates(endpoint.is_some_and(|url| url.starts_with("http://")))
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        .with_timeout(REQUEST_TIMEOUT)
+        .with_connect_timeout(timeouts.connect)
+        // A limit on the whole request would also be a limit on the size of a download.
+        .with_timeout_disabled()
+        .with_read_timeout(timeouts.response);
+    for (name, value) in std::env::vars_os() {
+        let key = name.to_str().and_then(|name| name.strip_prefix(prefix)?.to_ascii_lowercase().parse().ok());
+        if let Some((key, value)) = key.zip(value.to_str()) {
+            options = options.with_config(key, value);
+        }
+    }
+    options
 }
 
 #[cfg(test)]

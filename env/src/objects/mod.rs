@@ -7,6 +7,7 @@ mod extents;
 mod reader;
 mod bucket;
 mod connect;
+mod responses;
 mod sim;
 
 use std::fmt::Debug;
@@ -19,9 +20,13 @@ use serde::{Deserialize, Serialize};
 
 use bucket::Bucket;
 pub use cache::{BlockCache, BlockCacheOptions, BlockKey, CacheTier, ObjectReads, OpenBlockCache, TierStats};
-pub use connect::{UrlError, check_url};
+pub use connect::{Timeouts, UrlError, check_url, connect};
 pub use extents::coalesce;
+pub use responses::{delete_object, is_archived};
 pub use sim::SimObjects;
+
+/// The kind of error with which a read of an archived object fails.
+pub const ARCHIVED: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
 /// Name and size of an object. Names are never reused, so cached blocks never go stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +54,7 @@ pub trait Objects: Send + Sync + Debug {
     /// Fills `into` from `offset`. Downloads only the bytes of that range that are not cached.
     ///
     /// # Errors
-    /// `NotFound` if the object is missing, `UnexpectedEof` if it is too short, or the object store's error.
+    /// `NotFound` if the object is missing, `UnexpectedEof` if it is too short, [`ARCHIVED`], or the object store's error.
     fn read_exact_at(&self, object: &Object, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
     /// Same as [`Objects::read_exact_at`], but neither reads from the cache nor fills it.
@@ -81,7 +86,7 @@ pub trait Objects: Send + Sync + Debug {
         ObjectReads::default()
     }
 
-    /// Deletes an object. Deleting a missing object succeeds.
+    /// Deletes an object, and fails unless it is gone. Deleting a missing object succeeds.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Lists the objects below `folder/`, sorted by name.

@@ -125,6 +125,7 @@ impl Gatherer {
 fn state_of(fault: Option<ObjectFault>) -> ObjectState {
     match fault {
         None => ObjectState::Intact,
+        Some(ObjectFault::Archived) => ObjectState::Archived,
         Some(ObjectFault::Missing) => ObjectState::Missing,
         Some(ObjectFault::Corrupt) => ObjectState::Corrupt,
     }
@@ -136,6 +137,11 @@ fn check_lost(object: &TieredObject, force: bool) -> Result<(), AdminError> {
     if let Some((node, _)) = object.nodes.iter().find(|(_, state)| **state == ObjectState::Intact) {
         return Err(AdminError::Conflict(format!(
             "cannot forget object {name}: {node} has found no fault in it"
+        )));
+    }
+    if object.nodes.values().any(|state| *state == ObjectState::Archived) {
+        return Err(AdminError::Conflict(format!(
+            "cannot forget object {name}: it is archived, not lost; restore it in the bucket, or delete it there first"
         )));
     }
     if !object.other_copies.is_empty() && !force {

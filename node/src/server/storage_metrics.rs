@@ -150,10 +150,10 @@ fn object_store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
     let help = "Failed object store requests, excluding requests for missing objects.";
     metrics.push(Metric::counter("oteld.object_store.errors", "{request}", help, store.object_errors()));
     let faulty = store.faulty_objects();
-    let help = "Referenced objects that are known to be missing or corrupt.";
+    let help = "Referenced objects that are known to be missing, corrupt or archived.";
     metrics.push(Metric::gauge("oteld.object_store.faulty_objects", "{object}", help, faulty.len() as u64));
     for reference in faulty.into_iter().take(FAULT_SERIES_MAX) {
-        let help = "1 for each of the first missing or corrupt objects.";
+        let help = "1 for each of the first missing, corrupt or archived objects.";
         let fault = reference.fault.map(|fault| fault.to_string()).unwrap_or_default();
         let metric = Metric::gauge("oteld.object_store.fault", "", help, 1);
         metrics.push(metric.with("object", reference.object.name).with("fault", fault));

@@ -6,7 +6,7 @@ use std::process::Command;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ports::free_ports;
-use crate::process::{Process, otelctl, until};
+use crate::process::{Process, otelctl, oteld, until};
 use crate::send::{Export, Front, post};
 
 /// Returns whether `otelctl` is built. It is not if only this package is tested.
@@ -20,6 +20,11 @@ pub(crate) fn has_otelctl() -> bool {
 
 /// Starts a cluster of one node with all roles in `dir`, and waits until it is ready.
 pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Front) {
+    single_node_by(&[], dir, settings).await
+}
+
+/// Same as [`single_node`], with further arguments for the program `env`, which starts the node.
+pub(crate) async fn single_node_by(env: &[&str], dir: &Path, settings: &[&str]) -> (Process, Front) {
     let [query, grpc, http, node] = free_ports();
     let listeners = [("query", query), ("otlp_grpc", grpc), ("otlp_http", http), ("node", node)];
     let mut arguments =
@@ -28,8 +33,10 @@ pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Fron
     arguments.extend(
         ["meta.replication_factor=1"].iter().chain(settings).map(|setting| format!("--set={setting}")),
     );
-    let arguments: Vec<&str> = ["run"].into_iter().chain(arguments.iter().map(String::as_str)).collect();
-    let process = Process::start(&arguments, &dir.with_extension("log"));
+    let binary = oteld();
+    let program = env.iter().copied().chain([binary.to_str().unwrap(), "run"]);
+    let arguments = Vec::from_iter(program.chain(arguments.iter().map(String::as_str)));
+    let process = Process::start_binary(Path::new("env"), &arguments, &dir.with_extension("log"));
     let front = Front::at(query, grpc, http);
     until("the node is ready", async || {
         let response = front.http.get(format!("{}/readyz", front.query)).send().await;

@@ -8,6 +8,7 @@ mod answers;
 mod api;
 mod backup;
 mod backup_settings;
+mod buckets;
 mod deletion;
 mod usage;
 mod dev;

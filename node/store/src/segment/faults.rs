@@ -1,4 +1,4 @@
-//! Tracks which objects of a store are missing or corrupt. Reads, listings and the scrubber report here.
+//! Tracks which objects of a store are missing, corrupt or archived. Reads, listings and the scrubber report here.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,6 +13,8 @@ pub enum ObjectFault {
     Missing,
     /// The object has the wrong size or fails a checksum.
     Corrupt,
+    /// The object store has moved the object to an archive, from which an operator can restore it.
+    Archived,
 }
 
 impl fmt::Display for ObjectFault {
@@ -20,6 +22,7 @@ impl fmt::Display for ObjectFault {
         f.write_str(match self {
             ObjectFault::Missing => "missing",
             ObjectFault::Corrupt => "corrupt",
+            ObjectFault::Archived => "archived",
         })
     }
 }

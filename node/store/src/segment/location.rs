@@ -176,7 +176,7 @@ impl SegmentLocation {
 /// [`SegmentLocation::prefetch_around`] widens a range to multiples of this size.
 const SURROUNDINGS_BYTES: u64 = 1 << 20;
 
-/// Read error indicating that a segment's object is missing or truncated.
+/// Read error indicating that a segment's object is missing, truncated or archived.
 #[derive(Debug, Error)]
 #[error("the object is {0}")]
 pub(super) struct ObjectLost(pub ObjectFault);
@@ -186,6 +186,7 @@ pub(crate) fn fault_of(error: &io::Error) -> Option<ObjectFault> {
     match error.kind() {
         io::ErrorKind::NotFound => Some(ObjectFault::Missing),
         io::ErrorKind::UnexpectedEof => Some(ObjectFault::Corrupt),
+        oteld_env::objects::ARCHIVED => Some(ObjectFault::Archived),
         _ => None,
     }
 }

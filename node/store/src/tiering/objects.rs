@@ -310,7 +310,7 @@ impl Engine {
                 None => Some(ObjectFault::Missing),
                 Some(bytes) if bytes != object.bytes => Some(ObjectFault::Corrupt),
                 // Only reading an object shows that its content was repaired.
-                Some(_) => known.filter(|fault| *fault == ObjectFault::Corrupt),
+                Some(_) => known.filter(|fault| *fault != ObjectFault::Missing),
             };
             if fault != known {
                 has_new_fault |= fault.is_some();

@@ -73,6 +73,8 @@ impl Engine {
                 self.home.faults.0.lock().remove(&name);
             }
         }
+        // An archived object is not lost, and the previous release could not open a manifest that names this fault.
+        faults.retain(|_, fault| *fault != ObjectFault::Archived);
         if self.manifest.lock().await.current().object_faults == faults {
             return Ok(());
         }
@@ -89,7 +91,7 @@ impl Engine {
         let _compacting = self.compacting.lock().await;
         self.check_open()?;
         let segments = self.state.lock().segments.clone();
-        let lost = segments.0.iter().filter(|segment| segment.fault().is_some());
+        let lost = segments.0.iter().filter(|of| of.fault().is_some_and(|of| of != ObjectFault::Archived));
         let lost: BTreeMap<u64, &String> =
             lost.filter_map(|segment| Some((segment.meta.id, names.get(&segment.object()?.name)?))).collect();
         if lost.is_empty() {

@@ -91,8 +91,8 @@ impl Scrubber {
             return;
         }
         let delay = self.read_next(engine).await.unwrap_or_else(|error| {
-            // Tiering reports an unavailable object store. The object stays due.
-            tracing::debug!(%error, "cannot scrub an object");
+            // The object stays due.
+            tracing::warn!(%error, "cannot scrub an object");
             IDLE_DELAY
         });
         self.next_step = Some(Instant::now() + delay);

@@ -50,6 +50,8 @@ pub struct TieredObject {
 pub enum ObjectState {
     /// No fault is known.
     Intact,
+    /// The object store has moved the object to an archive, from which an operator can restore it.
+    Archived,
     /// The object has the wrong size or fails a checksum.
     Corrupt,
     Missing,

@@ -31,6 +31,9 @@ const WINDOWS_MAX: usize = 4;
 const FUTILE_ATTEMPTS_MAX: u32 = 3;
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
+/// Maximum number of reused files that are checked concurrently.
+const CHECKS_MAX: usize = 32;
+
 #[derive(Serialize)]
 struct Report<'a> {
     #[serde(flatten)]
@@ -94,7 +97,7 @@ async fn create_locked(
         copied_bytes: 0.into(),
         bar: &bar,
     };
-    let (backup, mut problems) = copy_all(&copier, settings, options.retry_timeout).await?;
+    let (backup, mut problems) = copy_readable(&copier, settings, options.retry_timeout).await?;
     bar.finish_and_clear();
     problems.extend(backup.settings.secrets.iter().filter(|_| keys.is_none()).map(|secret| {
         format!("the backup lacks {}: secrets are only stored encrypted; pass --backup-key-file", secret.name)
@@ -136,6 +139,33 @@ async fn create_locked(
         problems.extend(prune::prune(target, lock, &catalog, &cluster.cluster_id, keep as usize).await?);
     }
     Ok(problems)
+}
+
+/// Same as [`copy_all`], but replaces the files of earlier backups that the target has archived, which no restore could read.
+async fn copy_readable(
+    copier: &Copier<'_>,
+    settings: BackupSettings,
+    retry_timeout: Duration,
+) -> anyhow::Result<(Backup, Problems)> {
+    let mut unchecked = BTreeSet::from_iter(copier.stored.borrow().keys().cloned());
+    loop {
+        let (backup, problems) = copy_all(copier, settings.clone(), retry_timeout).await?;
+        let reused = backup.files().filter_map(|file| unchecked.take(&file.name));
+        let checks = reused.map(|name| async move {
+            let is_readable = copier.target.is_readable(&name).await?;
+            anyhow::Ok((!is_readable).then_some(name))
+        });
+        let archived: Vec<Option<String>> =
+            stream::iter(checks).buffer_unordered(CHECKS_MAX).try_collect().await?;
+        let archived = Vec::from_iter(archived.into_iter().flatten());
+        let Some(first) = archived.first() else { return Ok((backup, problems)) };
+        copier.bar.suspend(|| {
+            eprintln!("{} files are archived, such as {first}; copying them again", archived.len());
+        });
+        for name in &archived {
+            copier.stored.borrow_mut().remove(name);
+        }
+    }
 }
 
 /// Copies all windows. A window from any attempt contains the rows acknowledged before the first.

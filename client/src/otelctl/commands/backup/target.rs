@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -11,18 +12,33 @@ use object_store::buffered::BufWriter;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, parse_url_opts};
+use object_store::{ObjectStore, ObjectStoreExt};
 use oteld_api::admin::backup::SEGMENT_FOOTER_BYTES;
 use oteld_client::manifest::BackupFile;
+use oteld_env::objects::{Timeouts, connect, delete_object, is_archived};
 use reqwest::Url;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::options::local_directory;
 
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(5),
+    response: Duration::from_secs(30),
+    retry: Duration::from_secs(180),
+};
+
+/// Concurrent uploads share the link. Those of four files, with two parts of 10 MiB each, take 11 minutes at 1 Mbit/s.
+const TRANSFER_TIMEOUTS: Timeouts =
+    Timeouts { response: Duration::from_mins(20), retry: Duration::from_mins(20), ..TIMEOUTS };
+const PARTS_IN_FLIGHT_MAX: usize = 2;
+const SMALL_FILE_BYTES_MAX: usize = 64 << 10;
+
 /// A directory or bucket that holds backups. File names use `/` as the separator.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     store: Arc<dyn ObjectStore>,
+    /// The same store, with [`TRANSFER_TIMEOUTS`].
+    transfers: Arc<dyn ObjectStore>,
     pub(super) name: String,
 }
 
@@ -40,39 +56,35 @@ impl FileDigest {
     }
 }
 
+fn open_bucket(url: &Url, timeouts: Timeouts) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    let (scheme @ ("s3" | "gs" | "az"), Some(bucket)) = (url.scheme(), url.host_str()) else {
+        bail!("expected a directory, or s3://, gs:// or az://BUCKET/PREFIX");
+    };
+    let store = connect(&format!("{scheme}://{bucket}"), timeouts)?;
+    Ok(Arc::new(PrefixStore::new(store, Path::from_url_path(url.path())?)))
+}
+
 impl Target {
     /// Opens a local path, `file:///directory`, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`.
     /// Credentials, region and endpoint come from the provider's standard environment variables.
     #[allow(clippy::disallowed_methods, reason = "a command line tool uses the real file system")]
     pub(super) fn open(text: &str, create: bool) -> anyhow::Result<Target> {
         let cannot = |error: &dyn std::fmt::Display| anyhow!("cannot open {text}: {error}");
-        let store: Arc<dyn ObjectStore> = if let Some(dir) = local_directory(text) {
+        let name = text.to_owned();
+        if let Some(dir) = local_directory(text) {
             if create {
                 std::fs::create_dir_all(dir).map_err(|error| cannot(&error))?;
             } else if !dir.is_dir() {
                 return Err(cannot(&"there is no such directory"));
             }
             let store = LocalFileSystem::new_with_prefix(dir).map_err(|error| cannot(&error))?;
-            Arc::new(store.with_fsync(true))
-        } else {
-            let url = Url::parse(text).map_err(|error| cannot(&error))?;
-            let (prefix, endpoint) = match (url.scheme(), url.has_host()) {
-                ("s3", true) => ("AWS_", "AWS_ENDPOINT_URL"),
-                ("gs", true) => ("GOOGLE_", "GOOGLE_BASE_URL"),
-                ("az", true) => ("AZURE_", "AZURE_STORAGE_ENDPOINT"),
-                _ => return Err(cannot(&"expected a directory, or s3://, gs:// or az://BUCKET/PREFIX")),
-            };
-            // Skip system certificates for plain HTTP endpoints: minimal containers have none.
-            let is_plain = std::env::var(endpoint).is_ok_and(|url| url.starts_with("http://"));
-            let own = [("allow_http", true), ("disable_system_certificates", is_plain)];
-            let own = own.map(|(name, value)| (name.to_owned(), value.to_string()));
-            // Filter by prefix, or `object_store` would also pick up unrelated variables such as `TOKEN` or
-            // `REGION`.
-            let settings = std::env::vars().filter(|(name, _)| name.starts_with(prefix)).chain(own);
-            let (store, prefix) = parse_url_opts(&url, settings).map_err(|error| cannot(&error))?;
-            Arc::new(PrefixStore::new(store, prefix))
-        };
-        Ok(Target { store, name: text.to_owned() })
+            let store: Arc<dyn ObjectStore> = Arc::new(store.with_fsync(true));
+            return Ok(Target { transfers: store.clone(), store, name });
+        }
+        let url = Url::parse(text).map_err(|error| cannot(&error))?;
+        let store = open_bucket(&url, TIMEOUTS).map_err(|error| cannot(&error))?;
+        let transfers = open_bucket(&url, TRANSFER_TIMEOUTS).map_err(|error| cannot(&error))?;
+        Ok(Target { store, transfers, name })
     }
 
     fn failed(&self, doing: &str, name: &str) -> impl Fn(object_store::Error) -> anyhow::Error + use<> {
@@ -105,25 +117,33 @@ impl Target {
         }
     }
 
+    /// Returns whether a listed file can be read. A lifecycle rule may have archived it, which a listing does not show.
+    pub(super) async fn is_readable(&self, name: &str) -> anyhow::Result<bool> {
+        match self.store.get_range(&Path::from(name), 0..1).await {
+            Ok(_) => Ok(true),
+            Err(error) if is_archived(&error) => Ok(false),
+            Err(error) => Err(self.failed("read", name)(error)),
+        }
+    }
+
     pub(super) async fn read(&self, name: &str) -> anyhow::Result<Bytes> {
         let read = async { self.store.get(&Path::from(name)).await?.bytes().await };
         read.await.map_err(self.failed("read", name))
     }
 
     pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
-        self.store.put(&Path::from(name), bytes.into()).await.map(drop).map_err(self.failed("write", name))
+        // A lock must be renewed in time, or fail.
+        let store = if bytes.len() <= SMALL_FILE_BYTES_MAX { &self.store } else { &self.transfers };
+        store.put(&Path::from(name), bytes.into()).await.map(drop).map_err(self.failed("write", name))
     }
 
     pub(super) async fn remove(&self, name: &str) -> anyhow::Result<()> {
-        match self.store.delete(&Path::from(name)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("remove", name)(error)),
-        }
+        delete_object(&*self.store, &Path::from(name)).await.map_err(self.failed("remove", name))
     }
 
     /// Returns a writer for a new file, which becomes visible when the writer is shut down.
     pub(super) fn create(&self, name: &str) -> BufWriter {
-        BufWriter::new(self.store.clone(), Path::from(name))
+        BufWriter::new(self.transfers.clone(), Path::from(name)).with_max_concurrency(PARTS_IN_FLIGHT_MAX)
     }
 
     /// Opens a file as a stream of chunks.
@@ -131,7 +151,7 @@ impl Target {
         &self,
         name: &str,
     ) -> anyhow::Result<impl Stream<Item = object_store::Result<Bytes>> + Send + use<>> {
-        let found = self.store.get(&Path::from(name)).await.map_err(self.failed("read", name))?;
+        let found = self.transfers.get(&Path::from(name)).await.map_err(self.failed("read", name))?;
         Ok(found.into_stream())
     }
 

@@ -166,7 +166,8 @@ async fn send(
     upload: &Upload,
     bar: &ProgressBar,
 ) -> anyhow::Result<Outcome> {
-    let deadline = Instant::now() + RETRY_TIMEOUT;
+    // The first attempt alone can take longer than the timeout.
+    let mut first_failure = None;
     let mut reads = 0;
     loop {
         // A failed read of the body surfaces as a request error. Record it separately, so that an unreadable
@@ -189,7 +190,7 @@ async fn send(
             }
             Ok(Err(error)) => {
                 let is_final = matches!(error, ClientError::Refused { status: 400..500 | 507, .. });
-                if is_final || Instant::now() > deadline {
+                if is_final || first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT {
                     bail!("cannot restore {}: {error}", upload.name);
                 }
                 error.to_string()

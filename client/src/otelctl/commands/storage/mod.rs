@@ -22,7 +22,7 @@ pub(crate) enum StorageCommand {
 Storage nodes read the objects and record the results, so a repaired object stops affecting `cluster status`.
 Also reports objects that no node references. Ignores --tenant, because tenants share objects.
 
-Exit status: 0 all objects are intact, 1 some are missing or corrupt, 2 some could not be checked.
+Exit status: 0 all objects are intact, 1 some are missing, corrupt or archived, 2 some could not be checked.
 
 Examples:
   otelctl storage verify --quick

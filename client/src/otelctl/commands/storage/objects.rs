@@ -60,9 +60,9 @@ pub(super) async fn forget(
     let ObjectInventory { mut objects, unreachable: mut errors, .. } = client.object_inventory().await?;
     objects.retain(|object| if names.is_empty() { is_suspect(object) } else { names.contains(&object.name) });
     errors.extend(verify_all(&client, objects.iter_mut().collect()).await);
-    objects.retain(|object| state_of(object) != ObjectState::Intact);
+    objects.retain(|object| matches!(state_of(object), ObjectState::Corrupt | ObjectState::Missing));
     let not_lost = names.iter().filter(|name| !objects.iter().any(|object| object.name == **name));
-    errors.extend(not_lost.map(|name| format!("{name} is intact, or no node references it")));
+    errors.extend(not_lost.map(|name| format!("{name} is intact or archived, or no node references it")));
     if !errors.is_empty() {
         errors.iter().for_each(|error| eprintln!("otelctl: cannot forget objects: {error}"));
         return Ok(ExitCode::from(EXIT_REFUSED));
@@ -119,6 +119,7 @@ fn faults(objects: &[TieredObject]) -> String {
     for object in objects {
         let state = match state_of(object) {
             ObjectState::Intact => continue,
+            ObjectState::Archived => "archived",
             ObjectState::Corrupt => "corrupt",
             ObjectState::Missing => "missing",
         };
@@ -132,13 +133,14 @@ fn faults(objects: &[TieredObject]) -> String {
 fn report(ObjectInventory { objects, unreferenced, .. }: &ObjectInventory) -> String {
     let faulty = objects.iter().filter(|object| state_of(object) != ObjectState::Intact).count();
     let bytes = ByteSize(objects.iter().map(|object| object.bytes).sum());
-    let mut out = format!("{} objects, {bytes}, {faulty} of them missing or corrupt\n", objects.len());
+    let mut out =
+        format!("{} objects, {bytes}, {faulty} of them missing, corrupt or archived\n", objects.len());
     // Writing to a String does not fail.
     if faulty > 0 {
         let _ = writeln!(out, "\n{}\n", faults(objects));
         let _ = writeln!(
             out,
-            "Put back an older version of each object, or restore its time range from a backup and run `otelctl storage forget`."
+            "Restore archived objects in the bucket. Put back an older version of each other object, or restore its time range from a backup and run `otelctl storage forget`."
         );
     }
     if !unreferenced.is_empty() {

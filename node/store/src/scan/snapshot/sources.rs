@@ -534,6 +534,9 @@ fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
 pub(crate) fn in_segment(segment: &OpenSegment) -> impl FnOnce(SegmentError) -> ScanError {
     move |error: SegmentError| {
         let cause = match (&segment.meta.tiered, &error) {
+            (Some(tiered), _) if error.object_fault() == Some(crate::segment::ObjectFault::Archived) => {
+                format!("object {} is archived; restore it in the bucket", tiered.object.name)
+            }
             (Some(tiered), _) if error.object_fault().is_some() => {
                 format!("object {} is missing or corrupt", tiered.object.name)
             }
