@@ -13,7 +13,7 @@ use oteld_types::sampling::{Factors, Policy, TailCounts, TailPolicy};
 use oteld_types::tombstone::{Deletion, Tombstone};
 use oteld_types::widths::TenantWidths;
 use oteld_types::{
-    ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Window,
+    ClusterId, Epoch, Incarnation, LogPrefix, MetaId, MoveId, NodeId, ReplicaId, Shard, Signal, Window,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -100,7 +100,15 @@ pub enum Command {
     Each { commands: Vec<Command> },
 
     /// Compare-and-set of a tenant's sampling policy. Its head stage applies to the spans that start from `from_unix_nano`.
-    SetSampling { tenant: String, expect: Box<Policy>, policy: Box<Policy>, from_unix_nano: u64 },
+    SetSampling {
+        tenant: String,
+        expect: Box<Policy>,
+        policy: Box<Policy>,
+        from_unix_nano: u64,
+        /// Pauses tail sampling for a notice that ends at this time. 0 ends an earlier notice.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tail_due_unix_nano: Option<u64>,
+    },
     /// Sets the factors of adaptive sampling, if the tenant's latest change took effect at `expect_unix_nano`.
     AdjustSampling { tenant: String, expect_unix_nano: u64, factors: Factors, from_unix_nano: u64 },
     /// Deletes a tenant's unsampled spans of a time range. The traces that `policy` retains must have been copied.
@@ -147,6 +155,9 @@ pub enum Command {
     /// Adds a tombstone of a backup that is lifted already, under a new id, unless the cluster has it.
     RestoreLiftedTombstone { tombstone: Box<Tombstone> },
 
+    /// Applies `change`, which sets the period of a signal for a tenant, or its default for the empty name. If that makes
+    /// rows expire sooner, their retention floor stays until `due_unix_nano`. 0 means no notice, and ends an earlier one.
+    ChangePeriod { tenant: String, signal: Signal, change: Box<Command>, due_unix_nano: u64 },
     /// Announces that a tenant's size limit will delete data, unless it has done so already. `None` withdraws the
     /// announcement. The limit must still be `bytes_max`.
     AnnounceSizeExpiry { tenant: String, bytes_max: u64, expiry: Option<SizeExpiry> },

@@ -161,6 +161,7 @@ fn commands() -> Vec<Command> {
     }));
     commands.extend(restore_commands());
     commands.extend(deletion_commands());
+    commands.extend(notice_commands());
     commands.push(Command::RaiseFeatureLevel { to: FEATURE_LEVEL });
     commands
 }
@@ -179,7 +180,7 @@ fn deletion_commands() -> [Command; 7] {
         promoted_attributes: vec!["service.name".into()],
         time_unix_nano: 0..end,
         keep_seconds,
-        future_unix_nano: Vec::new(),
+        ..Deletion::default()
     };
     let add = |deletion: Deletion| Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 30 };
     let lifted = Tombstone {
@@ -196,6 +197,40 @@ fn deletion_commands() -> [Command; 7] {
         Command::BeginLift { ids: [4].into(), unix_nano: 35 },
         Command::CompleteLift { ids: [4].into() },
         Command::RestoreLiftedTombstone { tombstone: lifted.into() },
+    ]
+}
+
+fn notice_commands() -> [Command; 3] {
+    let due_unix_nano = 1_790_000_003_600_000_000;
+    let change =
+        Command::SetSetting { name: "retention.metrics".into(), expect: None, to: Some("9d".into()) };
+    let others = Rates { probability: 0.5, rules: Vec::new() };
+    let tail = TailPolicy { after_seconds: 3600, slower_than_ms: None, others };
+    let rule = Deletion {
+        tenant: "store".into(),
+        signal: Signal::Metrics,
+        query: "load".into(),
+        time_unix_nano: 0..u64::MAX,
+        keep_seconds: Some(3600),
+        due_unix_nano,
+        needs_all_names: true,
+        ..Deletion::default()
+    };
+    [
+        Command::ChangePeriod {
+            tenant: String::new(),
+            signal: Signal::Metrics,
+            change: change.into(),
+            due_unix_nano,
+        },
+        Command::AddTombstone { deletion: rule.into(), created_unix_nano: 30 },
+        Command::SetSampling {
+            tenant: "store".into(),
+            expect: Box::default(),
+            policy: Policy { tail: Some(tail), ..Policy::default() }.into(),
+            from_unix_nano: 10,
+            tail_due_unix_nano: Some(due_unix_nano),
+        },
     ]
 }
 
@@ -229,6 +264,7 @@ fn sampling_commands() -> [Command; 3] {
             expect: Box::default(),
             policy: policy.into(),
             from_unix_nano: 10,
+            tail_due_unix_nano: None,
         },
         Command::AdjustSampling { tenant: tenant(), expect_unix_nano: 10, factors, from_unix_nano: 20 },
         Command::AdvanceTailSampling {

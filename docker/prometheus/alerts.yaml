@@ -226,7 +226,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: A size limit in {{ $labels.job }} is about to delete the oldest data of a tenant.
+          summary: A size limit or a change of retention in {{ $labels.job }} is about to delete the oldest data of a tenant.
           runbook_url: docs/runbooks/size-limit.md
       - alert: OteldStatisticsFailing
         expr: sum by (job) (rate(oteld_statistics_failures_total[15m])) > 0

@@ -26,9 +26,9 @@ use oteld_rpc::jobs::Job;
 use crate::admin::access::check_tenant;
 use crate::admin::forecast::daily_growth_bytes;
 use crate::admin::gather::Gatherer;
+use crate::admin::notices;
 use crate::admin::time::format_time;
 use crate::admin::topology::AdminError;
-use crate::admin::verdict::describe_size_expiry;
 use crate::auth::{AuditDetail, AuditLog};
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
@@ -45,8 +45,6 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct SizeLimits {
     pub gatherer: Gatherer,
     pub read: ReadState,
-    /// The time from the announcement of a deletion to that deletion.
-    pub notice: Duration,
     pub audit: AuditLog,
     /// Counts the failed rounds of the job.
     pub failures: Arc<AtomicU64>,
@@ -114,10 +112,11 @@ async fn change_limit(
     let mut expiry = None;
     // A limit can be removed while shards are unavailable.
     if let Some(bytes_max) = bytes_max {
-        let mut sizes = limits.measure(&state, [tenant.clone()].into()).await?;
-        let sizes = sizes.0.remove(&tenant).unwrap_or_default();
-        expiry = needed_expiry(&sizes, bytes_max, &state, limits.due_time().await?);
-        effect.bytes = sizes.values().sum::<f64>().round() as u64;
+        let counted = limits.measure_tenant(&state, &tenant, Bound::Lower).await?;
+        let stored = limits.measure_tenant(&state, &tenant, Bound::Upper).await?;
+        expiry = needed_expiry(&stored, bytes_max, &state, limits.gatherer.due_time().await?);
+        effect.bytes = counted.values().sum::<f64>().round() as u64;
+        effect.stored_bytes = stored.values().sum::<f64>().round() as u64;
     }
     if is_confirmed {
         let set_limit = |state: &ClusterState| {
@@ -130,7 +129,8 @@ async fn change_limit(
             limits.take(&tenant, bytes_max, Step::Announce(needed)).await?;
             // An unchanged limit keeps its earlier announcement.
             let state = limits.gatherer.latest_state().await?;
-            expiry = state.tenants.get(&tenant).and_then(|entry| entry.size_expiry).or(expiry);
+            let announced = state.tenants.get(&tenant).and_then(|entry| entry.size_expiry);
+            expiry = Some(SizeExpiry { due_unix_nano: announced.unwrap_or(needed).due_unix_nano, ..needed });
         }
     }
     if let Some(SizeExpiry { before, bytes, due_unix_nano }) = expiry {
@@ -155,6 +155,14 @@ fn needed_expiry(
     let before = size_floor(&sizes, bytes_max, state.time_unix_nano)?;
     let bytes = sizes.iter().filter(|(window, _)| *window < before).map(|(_, bytes)| bytes).sum();
     Some(SizeExpiry { before, bytes, due_unix_nano })
+}
+
+/// Whether a measurement includes the data that compaction may still shrink. The job deletes by the lower bound, and a
+/// preview shows the upper one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bound {
+    Lower,
+    Upper,
 }
 
 /// What the job does next for a tenant.
@@ -184,17 +192,12 @@ fn limited_tenants(state: &ClusterState) -> impl Iterator<Item = (&String, u64)>
 }
 
 impl SizeLimits {
-    /// Returns when a deletion is due that is announced now, in Unix nanoseconds.
-    async fn due_time(&self) -> Result<u64, AdminError> {
-        Ok(self.gatherer.latest_now().await?.saturating_add(self.notice.as_nanos() as u64))
-    }
-
     /// Commits a step, and records it in the audit log. Does nothing if the limit has changed, or another front was faster.
     async fn take(&self, tenant: &str, bytes_max: u64, step: Step) -> Result<(), AdminError> {
         let announce = |expiry| Command::AnnounceSizeExpiry { tenant: tenant.to_owned(), bytes_max, expiry };
         let (command, action, detail) = match step {
             Step::Announce(expiry) => {
-                (announce(Some(expiry)), "announce", describe_size_expiry(tenant, expiry))
+                (announce(Some(expiry)), "announce", notices::describe(expiry.notice(tenant)))
             }
             Step::Withdraw => {
                 (announce(None), "withdraw", format!("tenant {tenant} fits its size limit again"))
@@ -213,6 +216,16 @@ impl SizeLimits {
         Ok(())
     }
 
+    async fn measure_tenant(
+        &self,
+        state: &ClusterState,
+        tenant: &str,
+        bound: Bound,
+    ) -> Result<BTreeMap<Window, f64>, QueryError> {
+        let mut sizes = self.measure(state, [tenant.to_owned()].into(), bound).await?;
+        Ok(sizes.0.remove(tenant).unwrap_or_default())
+    }
+
     /// Returns the sizes that count towards the limits of `tenants`.
     ///
     /// A window that is old enough to be tiered counts once, even while it is still on local disks. Otherwise, the size would
@@ -221,10 +234,13 @@ impl SizeLimits {
         &self,
         state: &ClusterState,
         tenants: BTreeSet<String>,
+        bound: Bound,
     ) -> Result<WindowSizes, QueryError> {
         let now_unix_nano = self.read.env.clock.now_unix_nanos();
         let with_replicas = async |replicas| {
-            let request = WindowSizesRequest { tenants: tenants.clone(), replicas, now_unix_nano };
+            let is_upper_bound = bound == Bound::Upper;
+            let request =
+                WindowSizesRequest { tenants: tenants.clone(), replicas, now_unix_nano, is_upper_bound };
             Ok::<_, QueryError>(
                 run_merged(&self.read, &TenantView::default(), request).await?.require_complete()?.value,
             )
@@ -257,7 +273,7 @@ impl PeriodicJob for SizeLimits {
     type Progress = ();
 
     fn until_next_round(&self) -> Duration {
-        (self.notice / 5).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
+        (self.gatherer.notice / 5).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
     fn is_in_use(&self) -> bool {
@@ -276,9 +292,10 @@ impl PeriodicJob for SizeLimits {
             return Ok(());
         }
         let unavailable = |error: AdminError| QueryError::new(QueryErrorKind::Unavailable, error.to_string());
-        let sizes = self.measure(&state, own().map(|(tenant, _)| tenant.clone()).collect()).await?;
+        let sizes =
+            self.measure(&state, own().map(|(tenant, _)| tenant.clone()).collect(), Bound::Lower).await?;
         let now_unix_nano = self.gatherer.agreed_now().await.map_err(unavailable)?;
-        let due_unix_nano = self.due_time().await.map_err(unavailable)?;
+        let due_unix_nano = self.gatherer.due_time().await.map_err(unavailable)?;
         for (tenant, bytes_max) in own() {
             let needed =
                 sizes.0.get(tenant).and_then(|of| needed_expiry(of, bytes_max, &state, due_unix_nano));

@@ -70,7 +70,7 @@ class Company:
         self.backup_key.write_text("the key of the backups of a benchmark")
         cluster.ctl("retention", "set", "rollups-1h", f"{ROLLUP_RETENTION_FACTOR * options.retention_days}d")
         for signal in SIGNALS:
-            cluster.ctl("retention", "set", signal, f"{options.retention_days}d", "--yes")
+            cluster.ctl("retention", "set", signal, f"{options.retention_days}d", "--yes", "--now")
         self.main = self.add_tenant(MAIN_TENANT, options.pods)
         self.guests = collections.deque()
 

@@ -17,6 +17,9 @@ pub enum Feature {
     /// Enables the leaf requests that plan a deletion, tombstones with future times, lifts, and the announcements of size
     /// limits.
     DeletionPlans,
+    /// Enables the notices of periods, retention rules and tail sampling, and the deletions that need all names of a histogram. The
+    /// previous release would delete at once, and by any name.
+    RetentionNotices,
     /// Enables the field `partial_response` of a tenant's policy.
     PartialResponseSetting,
     /// Enables the zeros of idle counters in the service statistics, and the leaf request that finds them.
@@ -54,6 +57,7 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
+            Feature::RetentionNotices => 3,
             Feature::DeletionPlans
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros
@@ -86,6 +90,14 @@ impl ClusterState {
         let feature = match command {
             Command::Each { commands } => {
                 return commands.iter().try_for_each(|each| self.check_features(each));
+            }
+            Command::ChangePeriod { .. } | Command::SetSampling { tail_due_unix_nano: Some(_), .. } => {
+                Feature::RetentionNotices
+            }
+            Command::AddTombstone { deletion, .. }
+                if deletion.due_unix_nano > 0 || deletion.needs_all_names =>
+            {
+                Feature::RetentionNotices
             }
             Command::AddTombstone { deletion, .. } if !deletion.future_unix_nano.is_empty() => {
                 Feature::DeletionPlans

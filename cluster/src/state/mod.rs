@@ -10,6 +10,7 @@ mod layouts;
 mod metric_reads;
 mod moves;
 mod nodes;
+mod notices;
 mod policies;
 mod recovery;
 mod retention;
@@ -33,6 +34,7 @@ pub use alerting::{AlertingItem, AlertingItems, AlertingKey, AlertingKind};
 pub use features::{FEATURE_LEVEL, Feature};
 pub use layouts::SHARDS_MAX;
 pub use metric_reads::MetricReads;
+pub use notices::{Notice, NoticeCause, PeriodNotice, PeriodNotices};
 pub use policies::Policies;
 pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
@@ -88,6 +90,8 @@ pub struct ClusterState {
     /// Default retention floor per signal, in Unix nanoseconds: older rows have expired. Tenants may
     /// override it.
     pub floors: BTreeMap<Signal, u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub period_notices: PeriodNotices,
     /// Cluster-wide settings that can be changed at run time, by name.
     pub options: BTreeMap<String, String>,
     /// Audit log of the data losses accepted by an operator.
@@ -143,8 +147,11 @@ impl ClusterState {
             }
             Command::OpenShards { from, told } => self.open_shards(from, &told),
             Command::SetLimits { tenant, expect, limits } => self.set_limits(tenant, &expect, limits),
-            Command::SetSampling { tenant, expect, policy, from_unix_nano } => {
-                self.set_sampling(tenant, &expect, *policy, from_unix_nano)
+            Command::ChangePeriod { tenant, signal, change, due_unix_nano } => {
+                self.change_period(tenant, signal, *change, due_unix_nano)
+            }
+            Command::SetSampling { tenant, expect, policy, from_unix_nano, tail_due_unix_nano } => {
+                self.set_sampling(tenant, &expect, *policy, from_unix_nano, tail_due_unix_nano)
             }
             Command::AdjustSampling { tenant, expect_unix_nano, factors, from_unix_nano } => {
                 self.adjust_sampling(&tenant, expect_unix_nano, factors, from_unix_nano)

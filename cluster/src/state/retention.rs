@@ -33,6 +33,17 @@ impl ClusterState {
         set.or(self.settings.retention_seconds.get(&signal).copied()).unwrap_or(0)
     }
 
+    /// Returns the period that a tenant overrides or inherits, in seconds; 0 means forever.
+    pub fn retention_seconds_of(&self, tenant: &str, signal: Signal) -> u64 {
+        let own = self.own_retention_seconds(tenant, signal);
+        own.or_else(|| self.own_retention_seconds(retention_parent(tenant)?, signal))
+            .unwrap_or_else(|| self.retention_seconds(signal))
+    }
+
+    pub(super) fn own_retention_seconds(&self, tenant: &str, signal: Signal) -> Option<u64> {
+        self.tenants.get(tenant)?.limits.retention_seconds.get(&signal).copied()
+    }
+
     /// Returns the tenant's retention floor in Unix nanoseconds. Rows with an earlier event time have
     /// expired.
     pub fn floor(&self, tenant: &str, signal: Signal) -> u64 {
@@ -69,25 +80,27 @@ impl ClusterState {
 
     /// Returns the retention period of a tenant's rollups in seconds, 0 for forever; `None` if they are disabled.
     pub fn rollup_retention_seconds(&self, owner: &str, resolution: Resolution) -> Option<u64> {
-        let of =
-            |tenant: &str| self.tenants.get(tenant)?.limits.retention_seconds.get(&Signal::Metrics).copied();
-        of(&resolution.tenant(owner)).or_else(|| of(resolution.default_tenant()))
+        let own = self.own_retention_seconds(&resolution.tenant(owner), Signal::Metrics);
+        own.or_else(|| self.own_retention_seconds(resolution.default_tenant(), Signal::Metrics))
     }
 
     /// Returns the tenant's own retention floor in Unix nanoseconds, or `None` if the default applies. A
-    /// tenant has its own if it overrides the retention period or its cutoff is later than the default.
+    /// tenant has its own if it overrides the retention period, its cutoff is later than the default, or a notice keeps it.
     pub(super) fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
         let entry = self.tenants.get(tenant)?;
         let own = entry.floors.get(&signal).copied().unwrap_or(0);
-        (entry.limits.retention_seconds.contains_key(&signal) || own > self.inherited_floor(tenant, signal))
-            .then_some(own)
+        let is_own = entry.limits.retention_seconds.contains_key(&signal)
+            || own > self.inherited_floor(tenant, signal)
+            || self.period_notice(tenant, signal).is_some();
+        is_own.then_some(own)
     }
 
     /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` is worth
-    /// proposing: it would raise a retention floor, make a window due for tail sampling, or move the recorded time
+    /// proposing: it would end a notice, raise a retention floor, make a window due for tail sampling, or move the recorded time
     /// into another two-hour window.
     pub fn is_time_due(&self, unix_nano: u64) -> bool {
         self.time_unix_nano / Window::NANOS != unix_nano / Window::NANOS
+            || self.notices_by_age().any(|notice| notice.due_unix_nano <= unix_nano)
             || !self.floors_due(unix_nano).is_empty()
             || self
                 .sampling
@@ -117,7 +130,7 @@ impl ClusterState {
                 Some(tenant) => self.floor(tenant, *signal),
                 None => self.floors.get(signal).copied().unwrap_or(0),
             };
-            *floor > known
+            *floor > known && self.period_notice(tenant.as_deref().unwrap_or_default(), *signal).is_none()
         });
         due
     }
@@ -128,6 +141,7 @@ impl ClusterState {
         if !self.is_time_due(unix_nano) {
             return Applied::Unchanged;
         }
+        self.end_notices(unix_nano);
         for (tenant, signal, floor) in self.floors_due(unix_nano) {
             let floors = match tenant {
                 Some(tenant) => &mut self.tenants.entry(tenant).or_default().floors,
@@ -145,11 +159,6 @@ impl ClusterState {
             self.policies.forget_expired_tokens(Duration::from_nanos(unix_nano).as_secs());
         }
         Applied::Done
-    }
-
-    /// Yields the tenants whose size limits have announced a deletion.
-    pub fn size_expiries(&self) -> impl Iterator<Item = (&String, SizeExpiry)> {
-        self.tenants.iter().filter_map(|(tenant, entry)| Some((tenant, entry.size_expiry?)))
     }
 
     /// Returns the entry of a tenant, provided that its size limit is `bytes_max`.

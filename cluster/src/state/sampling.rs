@@ -24,6 +24,9 @@ pub struct TenantSampling {
     /// [`sampled_tenant`](oteld_types::internal_tenant::sampled_tenant). It is the start of a window, and never decreases.
     pub tail_until_unix_nano: u64,
     pub tail_counts: TailCounts,
+    /// Tail sampling pauses until the notice of its changed policy ends at this time, in Unix nanoseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tail_due_unix_nano: Option<u64>,
 }
 
 impl TenantSampling {
@@ -32,9 +35,10 @@ impl TenantSampling {
         self.policy.adaptive.as_ref().filter(|adaptive| adaptive.stage == stage).map(|_| &self.factors)
     }
 
-    /// Returns the end of the last window that is old enough for tail sampling at a time; 0 if that stage is off.
+    /// Returns the end of the last window that is old enough for tail sampling at a time; 0 if that stage is off or paused.
     pub(super) fn tail_due_end(&self, now_unix_nano: u64) -> u64 {
-        self.policy.tail.as_ref().map_or(0, |tail| floor_at(now_unix_nano, tail.after_seconds))
+        let tail = self.policy.tail.as_ref().filter(|_| self.tail_due_unix_nano.is_none());
+        tail.map_or(0, |tail| floor_at(now_unix_nano, tail.after_seconds))
     }
 
     fn schedule(&mut self, from_unix_nano: u64) {
@@ -64,12 +68,15 @@ impl ClusterState {
         expect: &Policy,
         policy: Policy,
         from_unix_nano: u64,
+        tail_due_unix_nano: Option<u64>,
     ) -> Result<Applied, Rejected> {
         check_text("tenant", &tenant)?;
         policy.validate().map_err(|error| Rejected::Invalid(error.field, error.reason))?;
         let known = self.sampling_policy(&tenant);
         if known == policy {
-            return Ok(Applied::Unchanged);
+            let sampling = self.sampling.get_mut(&tenant).filter(|_| tail_due_unix_nano == Some(0));
+            let ended = sampling.and_then(|sampling| sampling.tail_due_unix_nano.take());
+            return Ok(if ended.is_some() { Applied::Done } else { Applied::Unchanged });
         }
         if known != *expect {
             return Err(conflict(&tenant));
@@ -81,6 +88,9 @@ impl ClusterState {
             }
             _ => sampling.factors = Factors::default(),
         }
+        sampling.tail_due_unix_nano = tail_due_unix_nano
+            .or(sampling.tail_due_unix_nano)
+            .filter(|due| *due > 0 && policy.tail.is_some());
         sampling.policy = policy;
         sampling.schedule(from_unix_nano);
         Ok(Applied::Done)
@@ -167,7 +177,47 @@ mod tests {
     fn set(state: &mut ClusterState, policy: Policy, from_unix_nano: u64) {
         let expect = state.sampling_policy("t").into();
         let policy = policy.into();
-        apply(state, Command::SetSampling { tenant: "t".into(), expect, policy, from_unix_nano }).unwrap();
+        apply(
+            state,
+            Command::SetSampling {
+                tenant: "t".into(),
+                expect,
+                policy,
+                from_unix_nano,
+                tail_due_unix_nano: None,
+            },
+        )
+        .unwrap();
+    }
+
+    #[test]
+    fn changed_tail_policy_applies_when_its_notice_ends_or_on_request() {
+        let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+        let announce = |state: &mut ClusterState, hours: Option<u64>, due: u64| {
+            let others = Rates { probability: 0.0, rules: Vec::new() };
+            let tail =
+                hours.map(|hours| TailPolicy { after_seconds: hours * 3600, slower_than_ms: None, others });
+            let policy = Policy { tail, ..Policy::default() };
+            state
+                .set_sampling("t".into(), &state.sampling_policy("t"), policy, 0, Some(due * Window::NANOS))
+                .unwrap();
+        };
+        let observe = |state: &ClusterState| {
+            (state.notices().count(), state.tail_sampling_due("t").end / Window::NANOS)
+        };
+        state.advance_time(100 * Window::NANOS);
+        announce(&mut state, Some(2), 102);
+        state.advance_time(101 * Window::NANOS);
+        assert_eq!(observe(&state), (1, 0));
+        announce(&mut state, None, 103);
+        assert_eq!(observe(&state), (0, 0));
+        announce(&mut state, Some(20), 103);
+        state.advance_time(103 * Window::NANOS);
+        assert_eq!(observe(&state), (0, 93));
+        announce(&mut state, Some(2), 105);
+        assert_eq!(observe(&state), (1, 0));
+        announce(&mut state, Some(2), 0);
+        assert_eq!(observe(&state), (0, 102));
     }
 
     #[test]

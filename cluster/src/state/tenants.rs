@@ -29,17 +29,13 @@ impl ClusterState {
         if known != *expect {
             return Err(Rejected::Differs { what: format!("limits of tenant {tenant}"), actual: None });
         }
-        // The tenant's own retention floors apply from now on, so start them at the inherited floors.
+        // The tenant's own retention floors apply from now on, so start them at the floors that it has.
         // An existing override keeps its floor, which may be lower.
         let is_new = |signal: &&Signal| !known.retention_seconds.contains_key(signal);
         let signals = limits.retention_seconds.keys().filter(is_new);
-        let inherited: Vec<_> =
-            signals.map(|signal| (*signal, self.inherited_floor(&tenant, *signal))).collect();
+        let floors = Vec::from_iter(signals.map(|signal| (*signal, self.floor(&tenant, *signal))));
         let entry = self.tenants.entry(tenant).or_default();
-        for (signal, inherited) in inherited {
-            let floor = entry.floors.entry(signal).or_default();
-            *floor = inherited.max(*floor);
-        }
+        entry.floors.extend(floors);
         entry.size_expiry = entry.size_expiry.filter(|_| limits.bytes_max == known.bytes_max);
         entry.limits = limits;
         Ok(Applied::Done)

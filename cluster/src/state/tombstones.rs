@@ -61,10 +61,13 @@ fn discard_oldest_query(list: &mut Vec<Tombstone>) -> bool {
 impl ClusterState {
     pub(super) fn add_tombstone(
         &mut self,
-        deletion: Deletion,
+        mut deletion: Deletion,
         created_unix_nano: u64,
     ) -> Result<Applied, Rejected> {
-        if self.tombstones.list.iter().any(|of| of.deletion == deletion && of.lift.is_none()) {
+        let same =
+            self.tombstones.list.iter().find(|of| of.deletion.selects_same(&deletion) && of.lift.is_none());
+        // A rule without a notice replaces its announcement.
+        if same.is_some_and(|same| deletion.due_unix_nano > 0 || !self.is_announced(&same.deletion)) {
             return Ok(Applied::Unchanged);
         }
         self.make_room_for(&deletion)?;
@@ -75,9 +78,19 @@ impl ClusterState {
                     == (&deletion.tenant, deletion.signal, &deletion.query)
         };
         if let Some(replaced) = self.tombstones.list.iter().find(is_replaced) {
+            if !self.is_announced(&replaced.deletion)
+                && replaced.deletion.keep_seconds <= deletion.keep_seconds
+            {
+                deletion.due_unix_nano = 0;
+            }
             self.end_retention_rule(replaced.id)?;
         }
         Ok(self.push_tombstone(Tombstone { created_unix_nano, deletion, ..Tombstone::default() }))
+    }
+
+    /// Returns whether a deletion is a retention rule whose notice has not ended.
+    pub(super) fn is_announced(&self, deletion: &Deletion) -> bool {
+        self.tombstones.version.time_unix_nano < deletion.due_unix_nano
     }
 
     pub(super) fn restore_lifted_tombstone(&mut self, tombstone: Tombstone) -> Result<Applied, Rejected> {
@@ -175,6 +188,9 @@ impl ClusterState {
         }
         deletion.time_unix_nano = deletion.range_at(version.time_unix_nano);
         version.revision += 1;
+        if version.time_unix_nano < deletion.due_unix_nano {
+            self.tombstones.list.retain(|of| of.id != id);
+        }
         Ok(Applied::Done)
     }
 

@@ -35,7 +35,12 @@ pub const FUTURE_TIMES_MAX: usize = 1000;
 const PROBE: &str = "probe-5d1c0e7a";
 
 fn selection(deletion: &Deletion, limits: &Limits) -> Result<Selection, QueryError> {
-    Selection::parse(deletion.signal, &deletion.query, &deletion.promoted_attributes, limits)
+    Ok(match Selection::parse(deletion.signal, &deletion.query, &deletion.promoted_attributes, limits)? {
+        Selection::Series(series) if deletion.needs_all_names => {
+            Selection::Series(series.needing_all_names())
+        }
+        selection => selection,
+    })
 }
 
 /// Visits the selected log records or spans in `scope`.
@@ -83,7 +88,7 @@ pub enum BroadSelection {
 /// If the query does not parse, or is not a condition on single rows.
 pub fn check_query(deletion: &Deletion, limits: &Limits) -> Result<Option<BroadSelection>, QueryError> {
     let optional = |label: &str| BroadSelection::OptionalLabel(label.to_owned());
-    Ok(match selection(deletion, limits)? {
+    Ok(match selection(deletion, limits)?.checked()? {
         Selection::Series(series) if series.selects_any(PROBE) => Some(BroadSelection::Everything),
         Selection::Series(series) => series.optional_label().map(optional),
         Selection::Records(records) if records.selects_any(PROBE)? => Some(BroadSelection::Everything),
@@ -256,5 +261,7 @@ pub(crate) fn newest_times(
     Ok(times)
 }
 
+#[cfg(test)]
+mod exactness;
 #[cfg(test)]
 mod tests;

@@ -27,6 +27,14 @@ impl Selection {
         })
     }
 
+    /// Rejects a new selection that would have other rows than the same text has as a query.
+    pub(crate) fn checked(self) -> Result<Self, QueryError> {
+        if let Selection::Series(series) = &self {
+            series.check_labels()?;
+        }
+        Ok(self)
+    }
+
     /// Returns selections that together select the same rows as `selections`, with as few scans as their queries allow.
     pub(crate) fn union(selections: Vec<Self>) -> Result<Vec<Self>, QueryError> {
         let mut union = Vec::new();

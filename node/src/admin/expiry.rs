@@ -54,7 +54,8 @@ pub(super) fn stored_rows(report: &ClusterReport) -> Vec<StoredRows> {
 pub(super) struct Expiry(BTreeMap<(String, Signal), Range<u64>>);
 
 impl Expiry {
-    /// Returns the `stored` rows that expire at `now_unix_nano` with `command`, and would not without it.
+    /// Returns the `stored` rows that expire at `now_unix_nano` with `command`, and would not without it. Both count the
+    /// periods that are only announced, so that undoing one of them is harmless.
     pub(super) fn of(
         state: &ClusterState,
         command: &Command,
@@ -92,8 +93,8 @@ impl Expiry {
     pub(super) fn require_harmless(&self, objection: Option<&str>) -> Result<(), AdminError> {
         let preview = match (objection, self.is_empty()) {
             (None, true) => return Ok(()),
-            (Some(objection), true) => format!("{objection}. No stored rows expire now"),
-            (Some(objection), false) => format!("{objection}. These rows expire now: {self}"),
+            (Some(objection), true) => format!("{objection}. No stored rows expire yet"),
+            (Some(objection), false) => format!("{objection}. These rows expire: {self}"),
             (None, false) => format!("this permanently deletes {self}"),
         };
         Err(AdminError::Conflict(format!("{preview}. Nothing was changed; pass --yes to confirm")))
@@ -103,24 +104,28 @@ impl Expiry {
 /// Returns a copy of `state` with the commands that it accepts.
 fn with_commands<const N: usize>(state: &ClusterState, commands: [&Command; N]) -> ClusterState {
     let mut state = state.clone();
+    state.period_notices.clear();
     for command in commands {
         _ = state.apply(state.changed_at + 1, command.clone());
     }
     state
 }
 
+/// Names the rows of a stored tenant and signal for an operator.
+pub(super) fn describe_data(tenant: &str, signal: Signal) -> String {
+    let data = Resolution::split_tenant(tenant).map_or(signal.name(), |(_, resolution)| resolution.name());
+    match owner_of(tenant) {
+        "" => format!("the {data} of any tenant without an override"),
+        owner => format!("the {data} of tenant {owner}"),
+    }
+}
+
 impl fmt::Display for Expiry {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |((tenant, signal), times): (&(String, Signal), &Range<u64>)| {
-            let data =
-                Resolution::split_tenant(tenant).map_or(signal.name(), |(_, resolution)| resolution.name());
-            let owner = match owner_of(tenant) {
-                "" => "any tenant without an override".to_owned(),
-                owner => format!("tenant {owner}"),
-            };
             let start =
                 if times.start > 0 { format!(" from {}", format_time(times.start)) } else { String::new() };
-            format!("the {data} of {owner}{start} until {}", format_time(times.end))
+            format!("{}{start} until {}", describe_data(tenant, *signal), format_time(times.end))
         };
         formatter.write_str(&Vec::from_iter(self.0.iter().take(LISTED_MAX).map(describe)).join(", "))?;
         if self.0.len() > LISTED_MAX {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use oteld_cluster::state::ClusterState;
 use oteld_store::SegmentUsage;
-use oteld_types::internal_tenant::{is_internal, owner_of, retention_parent};
+use oteld_types::internal_tenant::{is_internal, owner_of};
 use oteld_types::tombstone::DAY_NANOS;
 use oteld_types::{NodeId, Signal, Window};
 
@@ -94,8 +94,7 @@ fn retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
 }
 
 fn own_retention_days(state: &ClusterState, tenant: &str, signal: Signal) -> f64 {
-    let own = |tenant: &str| state.tenants.get(tenant)?.limits.retention_seconds.get(&signal).copied();
-    match own(tenant).or_else(|| own(retention_parent(tenant)?)).unwrap_or(state.retention_seconds(signal)) {
+    match state.retention_seconds_of(tenant, signal) {
         0 => f64::INFINITY,
         seconds => seconds as f64 / DAY_SECONDS + WINDOW_DAYS,
     }

@@ -28,6 +28,8 @@ pub struct Gatherer {
     pub(crate) own_name: Arc<str>,
     pub(crate) meta: MetaHandle,
     pub(super) peers: Peers,
+    /// The time from the announcement that a change will delete data to that deletion.
+    pub(crate) notice: Duration,
     own: OwnStatusSource,
     unreachable: watch::Receiver<Unreachable>,
 }
@@ -42,8 +44,9 @@ impl Gatherer {
         peers: Peers,
         own: OwnStatusSource,
         unreachable: watch::Receiver<Unreachable>,
+        notice: Duration,
     ) -> Self {
-        Gatherer { env: env.clone(), own_name: own_name.into(), meta, peers, own, unreachable }
+        Gatherer { env: env.clone(), own_name: own_name.into(), meta, peers, notice, own, unreachable }
     }
 
     /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.

@@ -12,6 +12,7 @@ mod orphans;
 pub(crate) mod time;
 pub mod recovery;
 mod expiry;
+pub(crate) mod notices;
 mod settings;
 mod rollups;
 pub mod rules;

@@ -47,7 +47,8 @@ pub(super) fn period_change(
         ),
         None => format!("{subject} disabled"),
     };
-    Ok(PeriodChange { command: Command::SetLimits { tenant, expect, limits }, message, objection })
+    let command = Command::SetLimits { tenant: tenant.clone(), expect, limits };
+    Ok(PeriodChange { tenant, signal: Signal::Metrics, command, message, objection })
 }
 
 /// Returns a warning if raw points of `tenant`, or else of any tenant, cannot be rolled up.
@@ -86,7 +87,7 @@ mod tests {
     ) -> Result<(), AdminError> {
         let keep = keep.map(str::to_owned);
         let tenant = tenant.map(str::to_owned);
-        let change = ChangeRetention { signal: String::new(), keep, tenant, may_delete };
+        let change = ChangeRetention { signal: String::new(), keep, tenant, may_delete, is_immediate: false };
         let PeriodChange { command, objection, .. } = period_change(state, Resolution::Hour, &change)?;
         if let Some(objection) = objection.filter(|_| !may_delete) {
             return Err(AdminError::Conflict(objection));

@@ -3,13 +3,14 @@
 use oteld_api::admin::ChangeResponse;
 use oteld_api::admin::sampling::{ChangeSampling, SamplingStatus};
 use oteld_cluster::command::Command;
-use oteld_cluster::state::{ClusterState, TenantSampling};
+use oteld_cluster::state::{ClusterState, Feature, NoticeCause, TenantSampling};
 use oteld_types::Signal;
 use oteld_types::sampling::Policy;
 use thiserror::Error;
 
 use super::access::check_tenant;
 use super::gather::Gatherer;
+use super::notices;
 use super::topology::AdminError;
 use super::verdict::ClusterReport;
 
@@ -36,11 +37,26 @@ impl Gatherer {
         let current = state.sampling_policy(&tenant);
         check_change(&current, &change)
             .map_err(|reason| AdminError::Conflict(format!("cannot change the sampling policy: {reason}")))?;
-        let message = describe(&state, &tenant, &current, &change.policy);
+        let mut message = describe(&state, &tenant, &current, &change.policy);
+        let mut tail_due_unix_nano = None;
+        if change.is_immediate {
+            tail_due_unix_nano = state.supports(Feature::RetentionNotices).then_some(0);
+        } else if change.policy.tail.is_some() && change.policy.tail != current.tail {
+            notices::require_notices(&state)?;
+            tail_due_unix_nano = Some(self.due_time().await?);
+        }
         let from_unix_nano = self.env.clock.now_unix_nanos() + CHANGE_DELAY_NANOS;
         let expect = current.into();
         let policy = change.policy.into();
-        self.commit(Command::SetSampling { tenant, expect, policy, from_unix_nano }).await?;
+        self.commit(Command::SetSampling {
+            tenant: tenant.clone(),
+            expect,
+            policy,
+            from_unix_nano,
+            tail_due_unix_nano,
+        })
+        .await?;
+        notices::append(&mut message, &self.meta.state(), &tenant, NoticeCause::TailSampling);
         Ok(ChangeResponse { message })
     }
 }
@@ -62,7 +78,10 @@ enum ChangeConflict {
 fn check_change(current: &Policy, change: &ChangeSampling) -> Result<(), ChangeConflict> {
     if change.expect.as_ref().is_some_and(|expect| expect != current) {
         Err(ChangeConflict::ConcurrentChange)
-    } else if change.policy.tail.is_some() && change.policy.tail != current.tail && !change.may_delete {
+    } else if change.policy.tail.is_some()
+        && (change.policy.tail != current.tail || change.is_immediate)
+        && !change.may_delete
+    {
         Err(ChangeConflict::DeletesTraces)
     } else if change.policy.splits_traces() && !current.splits_traces() && !change.may_split_traces {
         Err(ChangeConflict::SplitsTraces)
@@ -79,8 +98,7 @@ fn describe(state: &ClusterState, tenant: &str, current: &Policy, new: &Policy) 
         message +=
             &format!("; it applies to spans that start in {} s or later", CHANGE_DELAY_NANOS / 1_000_000_000);
     }
-    let own = state.limits(tenant).retention_seconds.get(&Signal::Traces).copied();
-    let retention_seconds = own.unwrap_or(state.retention_seconds(Signal::Traces));
+    let retention_seconds = state.retention_seconds_of(tenant, Signal::Traces);
     if new.tail.as_ref().is_some_and(|tail| (1..=tail.after_seconds).contains(&retention_seconds)) {
         message += ". Warning: traces expire before tail sampling applies; see `otelctl retention list`";
     }

@@ -6,16 +6,18 @@ use oteld_api::admin::{ChangeReplicas, ChangeResponse, ChangeRetention, ChangeSh
 use oteld_cluster::command::Command;
 use oteld_cluster::plan::place_new;
 use oteld_cluster::retention::{CONFIRMED_TIME, LEAP_MAX, parse_retention, retention_text};
-use oteld_cluster::state::{ClusterState, REPLICATION_FACTOR, SHARDS_MAX, retention_setting};
+use oteld_cluster::state::{
+    ClusterState, Feature, NoticeCause, REPLICATION_FACTOR, SHARDS_MAX, retention_setting,
+};
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
 use super::access::check_tenant;
 use super::expiry::{Expiry, StoredRows, stored_rows};
 use super::gather::Gatherer;
-use super::rollups;
 use super::time::format_time;
 use super::topology::AdminError;
+use super::{notices, rollups};
 
 /// Maximum replication factor.
 const REPLICAS_MAX: u32 = 7;
@@ -67,14 +69,26 @@ impl Gatherer {
         &self,
         change: ChangeRetention,
     ) -> Result<ChangeResponse, AdminError> {
-        let mut stored = Vec::new();
-        let mut now_unix_nano = 0;
-        if !change.may_delete {
-            let report = self.gather().await;
-            (stored, now_unix_nano) = (stored_rows(&report), self.time_of(&report));
+        if change.is_immediate && !change.may_delete {
+            return Err(AdminError::Invalid(
+                "`is_immediate` deletes at once, and needs `may_delete`".to_owned(),
+            ));
         }
-        let mut message =
-            self.update(|state| retention_command(state, &change, &stored, now_unix_nano)).await?;
+        let report = self.gather().await;
+        let unix_nano = match (change.is_immediate, change.may_delete) {
+            (true, _) => self.time_of(&report),
+            (false, true) => self.due_time().await?,
+            // An undo needs no confirmation, and must also work while most storage nodes are down.
+            (false, false) => self.due_time_of(&report),
+        };
+        let stored = stored_rows(&report);
+        let PeriodChange { tenant, signal, mut message, .. } = self
+            .update(|state| {
+                let period = retention_change(state, &change, &stored, unix_nano)?;
+                Ok((period.command.clone(), period))
+            })
+            .await?;
+        notices::append(&mut message, &self.meta.state(), &tenant, NoticeCause::Period { signal });
         if let Some(warning) = rollups::check_raw_retention(&self.meta.state(), change.tenant.as_deref()) {
             message = format!("{message}. Warning: {warning}");
         }
@@ -214,6 +228,9 @@ fn shard_count_command(
 
 /// A valid change of a retention period.
 pub(super) struct PeriodChange {
+    /// The stored tenant whose period changes; empty for the default.
+    pub(super) tenant: String,
+    pub(super) signal: Signal,
     pub(super) command: Command,
     /// The response for the operator.
     pub(super) message: String,
@@ -221,19 +238,35 @@ pub(super) struct PeriodChange {
     pub(super) objection: Option<String>,
 }
 
-/// Returns the command of a retention change and a message for the operator. Refuses an unconfirmed change that shortens a
-/// period, or makes `stored` rows expire. Removing an override can do that even if the default period is longer.
-fn retention_command(
+/// Plans a retention change that deletes from the time `unix_nano` on. Refuses an unconfirmed change that shortens a period,
+/// or makes `stored` rows expire. Removing an override can do that even if the default period is longer.
+fn retention_change(
     state: &ClusterState,
     change: &ChangeRetention,
     stored: &[StoredRows],
-    now_unix_nano: u64,
-) -> Result<(Command, String), AdminError> {
-    let PeriodChange { command, message, objection } = period_change(state, change)?;
+    unix_nano: u64,
+) -> Result<PeriodChange, AdminError> {
+    let mut period = period_change(state, change)?;
+    let expiry = Expiry::of(state, &period.command, stored, unix_nano);
     if !change.may_delete {
-        Expiry::of(state, &command, stored, now_unix_nano).require_harmless(objection.as_deref())?;
+        expiry.require_harmless(period.objection.as_deref())?;
     }
-    Ok((command, message))
+    // A period that seems harmless may only be so compared with one that is still announced.
+    let is_harmless =
+        period.objection.is_none() && expiry.is_empty() && !notices::has_period(state, period.signal);
+    let has_notice = !is_harmless && !change.is_immediate;
+    if has_notice {
+        notices::require_notices(state)?;
+    }
+    if state.supports(Feature::RetentionNotices) {
+        period.command = Command::ChangePeriod {
+            tenant: period.tenant.clone(),
+            signal: period.signal,
+            change: period.command.into(),
+            due_unix_nano: if has_notice { unix_nano } else { 0 },
+        };
+    }
+    Ok(period)
 }
 
 fn period_change(state: &ClusterState, change: &ChangeRetention) -> Result<PeriodChange, AdminError> {
@@ -253,9 +286,7 @@ fn period_change(state: &ClusterState, change: &ChangeRetention) -> Result<Perio
     let own = own.map_err(|error| AdminError::Invalid(error.to_string()))?;
     let kept = change.keep.as_deref().unwrap_or("the cluster default");
     let of_everyone = state.retention_seconds(signal);
-    let of_tenant =
-        |tenant: &String| state.limits(tenant).retention_seconds.get(&signal).copied().unwrap_or(of_everyone);
-    let now = change.tenant.as_ref().map_or(of_everyone, of_tenant);
+    let now = state.retention_seconds_of(change.tenant.as_deref().unwrap_or_default(), signal);
     let then = own.unwrap_or(of_everyone);
     let objection = (then != 0 && (now == 0 || then < now)).then(|| {
         let [from, to] = [now, then].map(retention_text);
@@ -274,7 +305,8 @@ fn period_change(state: &ClusterState, change: &ChangeRetention) -> Result<Perio
         }
         let expect = state.options.get(&name).cloned();
         let message = format!("retention of {} set to {kept}", signal.name());
-        return Ok(PeriodChange { command: Command::SetSetting { name, expect, to }, message, objection });
+        let command = Command::SetSetting { name, expect, to };
+        return Ok(PeriodChange { tenant: String::new(), signal, command, message, objection });
     };
     let expect = state.limits(tenant);
     let mut limits = expect.clone();
@@ -284,6 +316,8 @@ fn period_change(state: &ClusterState, change: &ChangeRetention) -> Result<Perio
     };
     let message = format!("retention of {} for tenant {tenant} set to {kept}", signal.name());
     Ok(PeriodChange {
+        tenant: tenant.clone(),
+        signal,
         command: Command::SetLimits { tenant: tenant.clone(), expect, limits },
         message,
         objection,
@@ -370,24 +404,30 @@ mod tests {
             keep: keep.map(str::to_owned),
             tenant: tenant.map(str::to_owned),
             may_delete: true,
+            is_immediate: true,
         };
         for wrong in
             [change("log", Some("7d"), None), change("logs", Some("7"), None), change("logs", None, None)]
         {
             assert!(
-                matches!(retention_command(&state, &wrong, &[], 0), Err(AdminError::Invalid(_))),
+                matches!(retention_change(&state, &wrong, &[], 0), Err(AdminError::Invalid(_))),
                 "{wrong:?}"
             );
         }
         let of_tenant = change("logs", Some("7d"), Some("shop"));
         let unsure = ChangeRetention { may_delete: false, ..of_tenant.clone() };
         assert!(
-            matches!(retention_command(&state, &unsure, &[], 0), Err(AdminError::Conflict(_))),
+            matches!(retention_change(&state, &unsure, &[], 0), Err(AdminError::Conflict(_))),
             "it deletes"
         );
         let longer = ChangeRetention { keep: Some("forever".into()), ..unsure };
-        assert!(retention_command(&state, &longer, &[], 0).is_ok());
-        let (command, _) = retention_command(&state, &of_tenant, &[], 0).expect("valid");
+        assert!(retention_change(&state, &longer, &[], 0).is_ok());
+        let announced = ChangeRetention { is_immediate: false, ..of_tenant.clone() };
+        assert!(
+            retention_change(&state, &announced, &[], 0).is_err(),
+            "the previous release gives no notice"
+        );
+        let command = retention_change(&state, &of_tenant, &[], 0).expect("valid").command;
         assert!(
             matches!(command, Command::SetLimits { limits, .. } if limits.retention_seconds[&Signal::Logs] == 604_800)
         );
@@ -398,7 +438,13 @@ mod tests {
 
     fn change(signal: &str, tenant: Option<&str>, days: Option<u64>, may_delete: bool) -> ChangeRetention {
         let keep = days.map(|days| retention_text(days * 86_400));
-        ChangeRetention { signal: signal.to_owned(), keep, tenant: tenant.map(str::to_owned), may_delete }
+        ChangeRetention {
+            signal: signal.to_owned(),
+            keep,
+            tenant: tenant.map(str::to_owned),
+            may_delete,
+            is_immediate: may_delete,
+        }
     }
 
     /// Makes a change, and raises the floors as the meta leader does. All tenants have rows of any age.
@@ -408,7 +454,7 @@ mod tests {
             tenant: Some(tenant.to_owned()),
             oldest_unix_nano: 0,
         };
-        let (command, _) = retention_command(state, change, &TENANTS.map(rows), day * DAY_NANOS)?;
+        let command = retention_change(state, change, &TENANTS.map(rows), day * DAY_NANOS)?.command;
         for command in [command, Command::AdvanceTime { unix_nano: day * DAY_NANOS }] {
             state.apply(state.changed_at + 1, command).expect("a valid command");
         }

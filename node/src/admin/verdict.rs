@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytesize::ByteSize;
 use oteld_api::admin::{
     ClusterStatus, MetaStatus, MoveStep, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RetentionStatus,
     Role, ShardLayout, ShardStatus, ShardTotals, StorageStatus, Verdict,
@@ -13,7 +12,6 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
-use super::time::format_time;
 use super::{forecast, membership, outliers, widths};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
@@ -83,14 +81,12 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
     let moving = shards.iter().filter(|shard| shard.new.is_some()).count() as u32;
     let (verdict, reasons) = assess_health(gathered, under_replicated);
     let nodes = node_statuses(gathered);
-    let expiries =
-        gathered.state.size_expiries().map(|(tenant, expiry)| describe_size_expiry(tenant, expiry));
     ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
         verdict,
         reasons,
         notes: [
-            expiries.collect(),
+            gathered.state.notices().map(super::notices::describe).collect(),
             membership::notes(gathered),
             outliers::notes(gathered),
             disk_notes(&nodes),
@@ -103,17 +99,6 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
         retention: retention(&gathered.state),
         feature_level: gathered.state.cluster.map(|_| gathered.state.feature_level),
     }
-}
-
-/// Describes what a size limit is about to delete, and how to prevent that.
-pub(crate) fn describe_size_expiry(tenant: &str, expiry: state::SizeExpiry) -> String {
-    format!(
-        "at {}, the size limit of tenant {tenant} will delete its data before {} ({}); to keep it, raise the limit with \
-         `otelctl retention size`",
-        format_time(expiry.due_unix_nano),
-        format_time(expiry.before.start_unix_nano()),
-        ByteSize(expiry.bytes)
-    )
 }
 
 fn disk_notes(nodes: &[NodeStatus]) -> Vec<String> {
@@ -131,6 +116,7 @@ pub(super) fn retention(state: &ClusterState) -> Vec<RetentionStatus> {
         seconds: state.retention_seconds(signal),
         bytes_max: None,
         floor_unix_nano: state.floors.get(&signal).copied().unwrap_or(0),
+        due_unix_nano: state.period_notice("", signal).map(|notice| notice.due_unix_nano),
     });
     let own = state.tenants.iter().flat_map(|(tenant, entry)| {
         let rollups = oteld_types::rollup::Resolution::split_tenant(tenant);
@@ -148,6 +134,7 @@ pub(super) fn retention(state: &ClusterState) -> Vec<RetentionStatus> {
             seconds: retention_seconds.get(&signal).copied().unwrap_or(state.retention_seconds(signal)),
             bytes_max: *bytes_max,
             floor_unix_nano: state.floor(tenant, signal),
+            due_unix_nano: state.period_notice(tenant, signal).map(|notice| notice.due_unix_nano),
         })
     });
     everyone.chain(own).collect()

@@ -180,7 +180,8 @@ pub struct StorageConfig {
     /// Free disk space below which the node refuses writes.
     #[serde(with = "units::size")]
     pub min_free_bytes: u64,
-    /// Time from the announcement that a tenant's size limit will delete data to that deletion. Fronts apply it.
+    /// Time from the announcement that a size limit, a shorter retention period, a new retention rule or a new tail sampling
+    /// policy will delete data to that deletion.
     #[serde(with = "units::duration")]
     pub size_limit_notice: Duration,
     /// Amount of flushed WAL that is retained so that lagging replicas can catch up without a snapshot.

@@ -11,6 +11,7 @@ use oteld_api::admin::deletion::{
     LiftDeletions, PREVIEW_PATH,
 };
 use oteld_cluster::command::Command;
+use oteld_cluster::state::NoticeCause;
 use oteld_types::tombstone::Deletion;
 
 use super::plan::Plan;
@@ -74,7 +75,11 @@ async fn create(
 ) -> Result<(Extension<AuditDetail>, Json<CreatedDeletion>), AdminError> {
     let plan = plan(&deletions, &uri, &headers, &request?.0).await?;
     let id = deletions.commit(&plan).await?;
-    Ok((Extension(AuditDetail(describe(id, plan.deletion()))), Json(CreatedDeletion { id })))
+    let cause = NoticeCause::Rule { id, signal: plan.deletion().signal };
+    let state = deletions.gatherer.meta.state();
+    let due_unix_nano =
+        state.notices().find(|notice| notice.cause == cause).map(|notice| notice.due_unix_nano);
+    Ok((Extension(AuditDetail(describe(id, plan.deletion()))), Json(CreatedDeletion { id, due_unix_nano })))
 }
 
 async fn lift(
@@ -103,6 +108,6 @@ async fn end_rule(
         )));
     }
     deletions.gatherer.commit(Command::EndRetentionRule { id }).await?;
-    let message = format!("retention rule {id} removed; the rows that it has deleted stay deleted");
+    let message = format!("retention rule {id} removed; any rows that it has deleted stay deleted");
     Ok(Json(ChangeResponse { message }))
 }

@@ -58,7 +58,7 @@ impl Deletions {
             proposed => proposed?,
         };
         let state = self.gatherer.latest_state().await?;
-        let is_own = |of: &&Tombstone| of.deletion == *deletion && of.lift.is_none();
+        let is_own = |of: &&Tombstone| of.deletion.selects_same(deletion) && of.lift.is_none();
         let Some(Tombstone { id, .. }) = state.tombstones.list.iter().find(is_own) else {
             return Err(AdminError::Invalid(
                 "nothing to delete: the time range has already expired".to_owned(),

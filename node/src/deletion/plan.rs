@@ -13,6 +13,7 @@ use oteld_query::deletion::{
     UnmatchedNamesRequest, check_query,
 };
 use oteld_query::promql::rollup::Day;
+use oteld_query::promql::translate::TARGET_INFO;
 use oteld_query::{Merge, Request};
 use oteld_types::rollup::Resolution;
 use oteld_types::tombstone::{DAY_NANOS, Deletion, intersection, whole_days};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Deletions;
 use super::refusal::Refusal;
 use crate::admin::access::check_tenant;
+use crate::admin::notices::require_notices;
 use crate::admin::topology::AdminError;
 use crate::read::execute::run_merged;
 use crate::tenancy::TenantView;
@@ -54,9 +56,14 @@ impl Plan {
         Deletion { time_unix_nano, future_unix_nano: Vec::new(), ..self.deletion.clone() }
     }
 
-    /// Returns the event times that are deleted now, without the future ones.
+    /// Returns the event times that are deleted first: now, or when the notice ends.
+    fn first_range(&self) -> Range<u64> {
+        self.deletion.range_at(self.now_unix_nano.max(self.deletion.due_unix_nano))
+    }
+
+    /// Same as [`Plan::first_range`], without the future times.
     fn contiguous_range(&self) -> Range<u64> {
-        intersection(&self.deletion.range_at(self.now_unix_nano), &self.deletion.time_unix_nano)
+        intersection(&self.first_range(), &self.deletion.time_unix_nano)
     }
 }
 
@@ -71,6 +78,12 @@ impl Deletions {
         let mut deletion = resolve(request, now_unix_nano)?;
         if deletion.signal == Signal::Metrics {
             deletion.promoted_attributes.clone_from(&self.read.limits.promoted_attributes);
+            // The check below cannot see the histograms that arrive later.
+            deletion.needs_all_names = state.supports(Feature::RetentionNotices);
+        }
+        if !deletion.is_request() && !request.is_immediate {
+            require_notices(&state)?;
+            deletion.due_unix_nano = self.gatherer.due_time().await?;
         }
         let mut plan = Plan { deletion, now_unix_nano };
 
@@ -85,9 +98,9 @@ impl Deletions {
         Ok(plan)
     }
 
-    /// Counts what a plan would delete now.
+    /// Counts what a plan would delete first.
     pub(super) async fn preview(&self, plan: &Plan) -> Result<DeletionPreview, AdminError> {
-        let Range { start, end } = plan.deletion.range_at(plan.now_unix_nano);
+        let Range { start, end } = plan.first_range();
         let rows = self.scan(plan, PreviewRequest(plan.within(start..end))).await?;
         let days = whole_days(&plan.contiguous_range());
         let mut rollups = RollupDays::default();
@@ -164,10 +177,14 @@ impl Deletions {
         Ok(())
     }
 
-    /// Refuses a selector that matches only some of the names of a stored histogram or summary.
+    /// Refuses a selector that matches only some of the names of a stored histogram or summary, or asks for a `target_info`
+    /// that would remain.
     async fn check_whole_metrics(&self, plan: &Plan) -> Result<(), AdminError> {
         let request = UnmatchedNamesRequest(plan.deletion.clone());
         let names = Vec::from_iter(self.scan(plan, request).await?.0);
+        if names.iter().any(|name| name == TARGET_INFO) {
+            return Err(Refusal::DerivedTargetInfo.into());
+        }
         if names.is_empty() { Ok(()) } else { Err(Refusal::UnmatchedNames { names }.into()) }
     }
 

@@ -72,6 +72,11 @@ pub(super) enum Refusal {
         .names.join(", ")
     )]
     UnmatchedNames { names: Vec<String> },
+    #[error(
+        "the selector matches a `target_info` that the deletion would not remove, because it is derived from all series of \
+         its resource; select those by `job` and `instance`, or exclude it with __name__!=\"target_info\""
+    )]
+    DerivedTargetInfo,
     #[error("cannot check a deletion while nodes run version 0.1.0; upgrade all nodes first")]
     UpgradeInProgress,
 

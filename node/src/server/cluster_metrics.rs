@@ -27,7 +27,7 @@ struct Summary {
     without_quorum: u64,
     unreachable_nodes: u64,
     is_retention_paused: bool,
-    announced_size_expiries: u64,
+    notices: u64,
     has_leader: bool,
     is_leader: bool,
     term: u64,
@@ -63,7 +63,7 @@ impl Summary {
             unreachable_nodes: status.nodes.iter().filter(|node| node.state == NodeState::Unreachable).count()
                 as u64,
             is_retention_paused: report.retention_waits.is_some(),
-            announced_size_expiries: report.state.size_expiries().count() as u64,
+            notices: report.state.notices().count() as u64,
             has_leader: leader.is_some(),
             is_leader: leader == Some(own_name),
             term: meta.term,
@@ -127,9 +127,9 @@ impl ClusterMetrics {
             ),
             (
                 "oteld.size_limits.announced_deletions",
-                "{tenant}",
-                "Tenants whose oldest data will be deleted unless their size limit is raised.",
-                summary.announced_size_expiries,
+                "{notice}",
+                "Size limits and changes of retention or tail sampling that are about to delete data.",
+                summary.notices,
             ),
             (
                 "oteld.meta.has_leader",

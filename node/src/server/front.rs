@@ -2,7 +2,6 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::Router;
 use oteld_columnar::batch::SeriesCache;
@@ -59,7 +58,6 @@ pub(super) struct Front {
     pub sampling: Arc<SamplingCounters>,
     /// Counts the failed checks of size limits.
     pub size_limit_failures: Arc<AtomicU64>,
-    size_limit_notice: Duration,
     audit: AuditLog,
     view: ClusterView,
 }
@@ -163,7 +161,6 @@ impl Front {
             head_sampler,
             sampling: Arc::default(),
             size_limit_failures: Arc::default(),
-            size_limit_notice: config.storage.size_limit_notice,
             audit: audit.clone(),
             view: view.clone(),
         })
@@ -213,7 +210,6 @@ impl Front {
         SizeLimits {
             gatherer: gatherer.clone(),
             read: self.read.clone(),
-            notice: self.size_limit_notice,
             audit: self.audit.clone(),
             failures: self.size_limit_failures.clone(),
         }

@@ -146,6 +146,7 @@ impl Node {
             peers.clone(),
             metrics.own_status(),
             unreachable.clone(),
+            config.storage.size_limit_notice,
         );
         let mut node = Node {
             config: config.clone(),

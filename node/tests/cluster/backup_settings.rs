@@ -171,7 +171,7 @@ async fn restore_refuses_to_drop_rows_below_a_configured_floor() {
             .await;
     }
     old.expect_ctl("--tenant bank retention set logs 1y --yes", 0, &[]);
-    old.expect_ctl("retention set logs 3d --yes", 0, &[]);
+    old.expect_ctl("retention set logs 3d --yes --now", 0, &[]);
     old.expect_ctl(&format!("backup {target}"), 0, &[]);
 
     let (_configured, configured) =

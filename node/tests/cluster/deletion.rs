@@ -194,7 +194,7 @@ async fn retention_rule_deletes_only_old_selected_rows() {
     front.expect_ctl(&format!("{add} --dry-run"), 0, &["1 log records", "DEBUG old"]);
     front.expect_ctl(add, 1, &["--yes"]);
     assert_eq!(front.log_count(LINES).await, Ok(3.0));
-    front.expect_ctl(&format!("{add} --yes"), 0, &["rule 1"]);
+    front.expect_ctl(&format!("{add} --yes --now"), 0, &["rule 1"]);
     until("the rule applies", async || {
         let count = front.log_count(LINES).await?;
         if count == 2.0 { Ok(()) } else { Err(count.to_string().into()) }
@@ -257,7 +257,11 @@ async fn rollups_lose_the_deleted_series_and_become_current_again() {
     assert_eq!(count("auto").await, Ok(json!("96")));
     cluster.until_rollups_are_built(3).await;
     assert_eq!(
-        change("retention", json!({"signal": "metrics", "keep": "2d", "may_delete": true})).await,
+        change(
+            "retention",
+            json!({"signal": "metrics", "keep": "2d", "may_delete": true, "is_immediate": true})
+        )
+        .await,
         200
     );
     until("the raw points expire", async || match count("raw").await? {

@@ -154,7 +154,7 @@ async fn write_files_of_this_version() {
         is_built.then_some(()).ok_or(status.to_string().into())
     })
     .await;
-    front.expect_ctl("retention set metrics 2d --yes", 0, &[]);
+    front.expect_ctl("retention set metrics 2d --yes --now", 0, &[]);
     until("all rows are tiered", async || {
         front.digest().await;
         let local = segment_files(&dir.join("node"));

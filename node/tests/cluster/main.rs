@@ -25,6 +25,7 @@ mod limits;
 mod mcp;
 mod membership;
 mod moves;
+mod notices;
 mod notifications;
 mod objects;
 mod oidc;

@@ -125,7 +125,7 @@ async fn purged_bucket_and_backups_keep_only_live_tenants() {
     front.expect_ctl(&backup, 0, &[]);
     assert!(files_of_tenant(&bucket) >= 3 && files_of_tenant(&target) == 3);
 
-    front.expect_ctl("--tenant short-lived retention set logs 1d --yes", 0, &[]);
+    front.expect_ctl("--tenant short-lived retention set logs 1d --yes --now", 0, &[]);
     until("the tenant's rows have expired", async || {
         Some(front.digest().await).filter(|held| held.0 == 300).ok_or("".into())
     })

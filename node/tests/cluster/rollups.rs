@@ -62,8 +62,12 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
         cluster.front(1).store(&metrics(service, "load", false, points), Way::Grpc).await;
     }
     let change = async |cluster: &Cluster, signal: &str, keep: &str| {
-        let (status, body) =
-            cluster.change("retention", json!({ "signal": signal, "keep": keep, "may_delete": true })).await;
+        let (status, body) = cluster
+            .change(
+                "retention",
+                json!({ "signal": signal, "keep": keep, "may_delete": true, "is_immediate": true }),
+            )
+            .await;
         assert_eq!(status, 200, "{body}");
     };
     change(&cluster, "rollups-1h", "1y").await;
@@ -101,10 +105,10 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
         let backup = dir.path().join("backup").display().to_string();
         front.expect_ctl(&format!("backup {backup}"), 0, &[]);
         let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
-        restored.expect_ctl("retention set metrics 30d --yes", 0, &[]);
+        restored.expect_ctl("retention set metrics 30d --yes --now", 0, &[]);
         restored.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
         assert_eq!(value(&restored, sum, end, "auto").await, exact);
-        restored.expect_ctl("retention set metrics 2d --yes", 0, &[]);
+        restored.expect_ctl("retention set metrics 2d --yes --now", 0, &[]);
         until("an unaligned query is approximate", async || {
             let found = value(&restored, "sum(avg_over_time(load[1h]))", end - 20 * MINUTE, "auto").await?;
             if found == (json!("3"), true) { Ok(()) } else { Err(format!("{found:?}").into()) }

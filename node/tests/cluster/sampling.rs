@@ -86,7 +86,10 @@ impl Cluster {
     /// Sets a policy, and waits until both fronts know it.
     async fn set_sampling(&self, policy: Value) {
         let (status, body) = self
-            .change("sampling", json!({ "tenant": "default", "policy": policy, "may_delete": true }))
+            .change(
+                "sampling",
+                json!({ "tenant": "default", "policy": policy, "may_delete": true, "is_immediate": true }),
+            )
             .await;
         assert_eq!(status, 200, "{body}");
         let known = self.front(1).sampling_until("there is a policy", Value::is_object).await;
@@ -244,7 +247,11 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
         let front = cluster.front(1);
         let dir = TempDir::new().unwrap();
         front.expect_ctl("sampling tail 0.5 --service shop", 1, &["--yes"]);
-        front.expect_ctl("sampling tail 0.5 --service shop --yes", 0, &["updated"]);
+        front.expect_ctl(
+            "sampling tail 0.5 --service shop --yes",
+            0,
+            &["updated", "tail sampling will delete"],
+        );
         front.expect_ctl(
             "sampling",
             0,

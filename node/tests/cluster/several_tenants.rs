@@ -298,7 +298,7 @@ async fn each_tenant_of_a_query_uses_its_own_rollups_and_width() {
     let plain = json!([{ "name": "plain", "metadata": untyped, "gauge": { "dataPoints": points } }]);
     send(cluster.front(1), "metrics", &[], plain).await;
     let keep = async |signal: &str, keep: &str| {
-        let body = json!({ "signal": signal, "keep": keep, "tenant": "default", "may_delete": true });
+        let body = json!({ "signal": signal, "keep": keep, "tenant": "default", "may_delete": true, "is_immediate": true });
         let (status, body) = cluster.change("retention", body).await;
         assert_eq!(status, 200, "{body}");
     };

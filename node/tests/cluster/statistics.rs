@@ -117,7 +117,7 @@ async fn statistics_stay_exact_and_outlive_their_rows() {
     }
 
     for signal in ["traces", "logs"] {
-        let change = json!({ "signal": signal, "keep": "2h", "may_delete": true });
+        let change = json!({ "signal": signal, "keep": "2h", "may_delete": true, "is_immediate": true });
         let (status, body) = cluster.change("retention", change).await;
         assert_eq!(status, 200, "{body}");
     }
@@ -175,7 +175,7 @@ async fn hourly_statistics_outlive_those_of_minutes() {
 
     // The metrics expire first, and then the spans from which they could be computed again.
     for (signal, scanned_minutes) in [("metrics", 90), ("traces", 0)] {
-        let change = json!({ "signal": signal, "keep": "2d", "may_delete": true });
+        let change = json!({ "signal": signal, "keep": "2d", "may_delete": true, "is_immediate": true });
         assert_eq!(cluster.change("retention", change).await.0, 200);
         until("the data expires", async || {
             let body = read(&[("start", "7d")]).await?;

@@ -101,6 +101,9 @@ pub struct RetentionStatus {
     pub bytes_max: Option<u64>,
     /// Retention floor: data with an earlier event time has expired.
     pub floor_unix_nano: u64,
+    /// If the period is only announced, the time from which it deletes data, in Unix nanoseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_unix_nano: Option<u64>,
 }
 
 /// Overall health of the cluster.
@@ -395,6 +398,9 @@ pub struct ChangeRetention {
     /// Confirms that the change may delete existing data. Required to shorten retention.
     #[serde(default)]
     pub may_delete: bool,
+    /// Deletes at once. Otherwise a notice comes first, during which the change can be undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_immediate: bool,
 }
 
 /// Request to resume retention after a long downtime, by confirming the current time.

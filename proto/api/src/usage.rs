@@ -107,8 +107,11 @@ pub struct ChangeSizeLimit {
 pub struct SizeLimitEffect {
     /// The size that counts towards the limit. It omits the data that is not fully compacted yet.
     pub bytes: u64,
+    /// The size with that data. The fields below assume that all of it will count, so they are upper bounds.
+    #[serde(default)]
+    pub stored_bytes: u64,
     pub deleted_bytes: u64,
-    /// The event time before which all rows are deleted, in Unix nanoseconds; absent if none are.
+    /// The event time before which rows may be deleted, in Unix nanoseconds; absent if none are.
     pub before_unix_nano: Option<u64>,
     /// The earliest time of that deletion, in Unix nanoseconds.
     pub due_unix_nano: Option<u64>,

@@ -35,6 +35,16 @@ pub struct Deletion {
     /// their time. A range would also cover the rows that other senders have yet to write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub future_unix_nano: Vec<u64>,
+    /// A retention rule deletes nothing before its notice ends at this time, in Unix nanoseconds. 0 means no notice.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub due_unix_nano: u64,
+    /// Whether a histogram or summary is selected only if the query matches all of its series names. Otherwise one suffices.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_all_names: bool,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Deletion {
@@ -48,6 +58,11 @@ impl Deletion {
         self.time_unix_nano.end == u64::MAX
     }
 
+    /// Returns whether both select the same rows once their notices have ended.
+    pub fn selects_same(&self, other: &Deletion) -> bool {
+        self.query == other.query && *self == Deletion { due_unix_nano: self.due_unix_nano, ..other.clone() }
+    }
+
     /// Returns the least range that has every event time which the deletion can ever cover.
     pub fn extent(&self) -> Range<u64> {
         let Range { start, end } = self.time_unix_nano;
@@ -59,6 +74,9 @@ impl Deletion {
     pub fn range_at(&self, now_unix_nano: u64) -> Range<u64> {
         let Range { start, end } = self.extent();
         let Some(seconds) = self.keep_seconds else { return start..end };
+        if now_unix_nano < self.due_unix_nano {
+            return start..start;
+        }
         let unit = if self.signal == Signal::Metrics { DAY_NANOS } else { Window::NANOS };
         let expired = now_unix_nano.saturating_sub(seconds.saturating_mul(1_000_000_000));
         start..end.min(expired - expired % unit)
@@ -124,7 +142,7 @@ impl Tombstone {
 
     /// Returns whether both stem from the same request. The id differs if one was restored into another cluster.
     pub fn has_same_origin(&self, other: &Tombstone) -> bool {
-        self.created_unix_nano == other.created_unix_nano && self.deletion == other.deletion
+        self.created_unix_nano == other.created_unix_nano && self.deletion.selects_same(&other.deletion)
     }
 }
 

@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use oteld_api::admin::deletion::{DeleteRows, DeletionPreview, DeletionStatus, LiftDeletions};
+use oteld_api::admin::deletion::{
+    CreatedDeletion, DeleteRows, DeletionPreview, DeletionStatus, LiftDeletions,
+};
 use oteld_api::usage::shell_word;
 use oteld_client::{Client, ClientError};
 use oteld_types::Signal;
@@ -86,12 +88,15 @@ pub(crate) enum RuleCommand {
         query: String,
         /// The period to retain the rows for, such as 36h or 3d.
         keep: String,
-        /// Show what the rule would delete now, and change nothing.
+        /// Show what the rule would delete first, and change nothing.
         #[arg(long, conflicts_with = "yes")]
         dry_run: bool,
-        /// Add the rule, which permanently deletes older rows.
+        /// Add the rule, which permanently deletes older rows after a notice, by default an hour.
         #[arg(long)]
         yes: bool,
+        /// Delete the older rows at once, without the notice in which the rule can be removed.
+        #[arg(long, requires = "yes")]
+        now: bool,
         #[command(flatten)]
         safeguards: Safeguards,
     },
@@ -121,7 +126,7 @@ pub(crate) async fn run(
         ..selection(global, signal, &request.query, &request.safeguards)
     };
     let id = match delete(client, global, rows, &request.safeguards, request.yes).await? {
-        Outcome::Deleted { id } => id,
+        Outcome::Deleted(created) => created.id,
         Outcome::Previewed { next_step } => {
             eprintln!("Nothing was deleted. {next_step}");
             return Ok(ExitCode::from(EXIT_REFUSED));
@@ -197,12 +202,21 @@ pub(crate) async fn rules(
     command: &RuleCommand,
 ) -> Result<ExitCode, ClientError> {
     match command {
-        RuleCommand::Add { signal, query, keep, dry_run, yes, safeguards } => {
-            let rows =
-                DeleteRows { keep: Some(keep.clone()), ..selection(global, *signal, query, safeguards) };
+        RuleCommand::Add { signal, query, keep, dry_run, yes, now, safeguards } => {
+            let rows = DeleteRows {
+                keep: Some(keep.clone()),
+                is_immediate: *now,
+                ..selection(global, *signal, query, safeguards)
+            };
             match delete(client, global, rows, safeguards, *yes).await? {
-                Outcome::Deleted { id } if global.output == Output::Table => {
+                Outcome::Deleted(CreatedDeletion { id, due_unix_nano }) if global.output == Output::Table => {
                     println!("added retention rule {id}");
+                    if let Some(due) = due_unix_nano {
+                        println!(
+                            "To keep these rows, run `otelctl retention rule remove {id}` before {}.",
+                            time::format(due)
+                        );
+                    }
                 }
                 Outcome::Previewed { next_step } if !dry_run => {
                     eprintln!("The rule was not added. {next_step}");
@@ -236,9 +250,7 @@ fn selection(global: &GlobalOptions, signal: Signal, query: &str, safeguards: &S
 }
 
 enum Outcome {
-    Deleted {
-        id: u64,
-    },
+    Deleted(CreatedDeletion),
     /// Nothing has changed. `next_step` tells the operator how to delete the rows.
     Previewed {
         next_step: &'static str,
@@ -275,8 +287,9 @@ async fn delete(
         rows.end_unix_nano = rows.keep.is_none().then_some(shown.end_unix_nano);
     }
     let may_delete = is_confirmed && translated.is_none();
-    let id = if may_delete { Some(client.delete_rows(&rows).await?.id) } else { None };
+    let created = if may_delete { Some(client.delete_rows(&rows).await?) } else { None };
     if global.output == Output::Json {
+        let id = created.as_ref().map(|created| created.id);
         print(Output::Json, &json!({"query": rows.query, "preview": preview, "id": id}), String::new);
     }
     let next_step = if translated.is_some() {
@@ -284,7 +297,7 @@ async fn delete(
     } else {
         "Pass --yes to delete these rows permanently."
     };
-    Ok(id.map_or(Outcome::Previewed { next_step }, |id| Outcome::Deleted { id }))
+    Ok(created.map_or(Outcome::Previewed { next_step }, Outcome::Deleted))
 }
 
 fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {

@@ -24,6 +24,7 @@ pub(crate) enum RetentionCommand {
 With --tenant, sets an override for that tenant; pass `everyone` as the period to remove the override.
 A change that shortens a period (the default is `forever`) or deletes stored data requires --yes.
 Without it, the command lists the tenants and times that would be deleted, and changes nothing.
+The data is deleted after a notice, by default an hour. Setting the old period again until then keeps it.
 Setting a period for rollups enables them; `off` disables them, and they expire with the default of metrics.
 
 Examples:
@@ -39,6 +40,9 @@ Examples:
         /// Confirm a shorter retention period, which permanently deletes older data.
         #[arg(long)]
         yes: bool,
+        /// Delete the older data at once, without the notice in which the change can be undone.
+        #[arg(long, requires = "yes")]
+        now: bool,
     },
     /// Limit the stored size of a tenant. Its oldest data is deleted first.
     Size(SizeArguments),
@@ -77,7 +81,7 @@ pub(crate) async fn run(
             retention.retain(|of| global.matches_tenant(of.tenant.as_deref()));
             print(global.output, &retention, || render(&retention));
         }
-        RetentionCommand::Set { signal, keep, yes } => {
+        RetentionCommand::Set { signal, keep, yes, now } => {
             let removal = if Resolution::from_name(signal).is_some() && global.tenant.is_none() {
                 "off"
             } else {
@@ -88,6 +92,7 @@ pub(crate) async fn run(
                 keep: Some(keep.clone()).filter(|keep| keep != removal),
                 tenant: global.tenant.clone(),
                 may_delete: *yes,
+                is_immediate: *now,
             };
             println!("{}", client.change_retention(&change).await?.message);
         }
@@ -107,10 +112,11 @@ fn render(retention: &[RetentionStatus]) -> String {
         let limit =
             one.bytes_max.map(|bytes_max| format!(", within {} for all signals", format_bytes(bytes_max)));
         let floor = Some(one.floor_unix_nano).filter(|floor| *floor > 0);
+        let notice = one.due_unix_nano.map(|due| format!(" from {}", time::format(due)));
         rows.add_row([
             one.signal.clone(),
             one.tenant.clone().unwrap_or_else(|| "everyone".to_owned()),
-            format_retention(one.seconds) + &limit.unwrap_or_default(),
+            format_retention(one.seconds) + &notice.unwrap_or_default() + &limit.unwrap_or_default(),
             or_unknown(floor.map(time::format)),
         ]);
     }

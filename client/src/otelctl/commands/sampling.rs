@@ -41,9 +41,13 @@ pub(crate) enum SamplingCommand {
         /// Also retain all traces that last longer than this.
         #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
         slower_than: Option<Duration>,
-        /// Confirm the deletion, which also applies to the traces that are already stored.
+        /// Confirm the deletion, which also applies to the traces that are already stored. It starts after a notice, by default
+        /// an hour.
         #[arg(long)]
         yes: bool,
+        /// Delete at once, without the notice in which the change can be undone.
+        #[arg(long, requires = "yes")]
+        now: bool,
     },
     /// Turn a stage off, or remove one of its rules or budgets.
     Off {
@@ -124,7 +128,14 @@ pub(crate) async fn run(
     let policy = all.into_iter().find(|status| status.tenant == tenant).unwrap_or_default().policy;
     let tenant = tenant.to_owned();
     let expect = Some(policy.clone());
-    let mut change = ChangeSampling { tenant, expect, policy, may_delete: false, may_split_traces: false };
+    let mut change = ChangeSampling {
+        tenant,
+        expect,
+        policy,
+        may_delete: false,
+        is_immediate: false,
+        may_split_traces: false,
+    };
     if let Err(reason) = command.edit(&mut change) {
         eprintln!("otelctl: cannot change the sampling policy: {reason}");
         return Ok(ExitCode::from(EXIT_REFUSED));
@@ -148,7 +159,7 @@ impl SamplingCommand {
                 budget.set_in(policy);
                 change.may_split_traces = budget.partial_traces;
             }
-            SamplingCommand::Tail { rate, after, slower_than, yes } => {
+            SamplingCommand::Tail { rate, after, slower_than, yes, now } => {
                 if policy.tail.is_none() && after.is_none() {
                     return Err("pass --after with the time for which all traces are retained, such as 1d");
                 }
@@ -161,6 +172,7 @@ impl SamplingCommand {
                 tail.slower_than_ms =
                     slower_than.map(|limit| limit.as_millis() as u64).or(tail.slower_than_ms);
                 rate.set_in(&mut tail.others);
+                change.is_immediate = *now;
                 change.may_delete = *yes;
             }
             SamplingCommand::Off { stage, selector: RuleSelector { service: None, .. }, .. } => match stage {

@@ -62,7 +62,7 @@ pub(crate) struct SizeArguments {
     /// The limit with a unit, such as 500GB or 2TiB, or `unlimited`.
     #[arg(value_parser = parse_limit)]
     size: SizeLimit,
-    /// Show what the limit would delete now, and change nothing.
+    /// Show the most that the limit would delete of the stored data, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Set the limit, which permanently deletes the oldest data, now and whenever the tenant exceeds it.
@@ -221,21 +221,22 @@ fn describe(request: &ChangeSizeLimit, effect: &SizeLimitEffect) -> String {
     };
     let deleted = effect.before_unix_nano.map_or("nothing now".to_owned(), |before| {
         format!(
-            "{}: all metrics, logs and traces before {}",
+            "up to {}: all metrics, logs and traces before {}",
             format_bytes(effect.deleted_bytes),
             time::format(before)
         )
     });
     let (article, verb) = if *is_confirmed { ("its new", "will delete") } else { ("a", "would delete") };
     let mut text = format!(
-        "tenant {tenant} has {} of compacted data; {article} limit of {} {verb} {deleted}",
+        "tenant {tenant} has {}, of which {} is compacted and counts; {article} limit of {} {verb} {deleted}",
+        format_bytes(effect.stored_bytes),
         format_bytes(effect.bytes),
         format_bytes(bytes_max)
     );
     if let Some(due) = effect.due_unix_nano.filter(|_| *is_confirmed) {
         text += &format!("\nTo keep that data, raise the limit before {}.", time::format(due));
     }
-    if effect.bytes.saturating_sub(effect.deleted_bytes) > bytes_max {
+    if effect.stored_bytes.saturating_sub(effect.deleted_bytes) > bytes_max {
         text += "\nThe last two windows are always kept, and alone exceed this limit.";
     }
     text

@@ -250,7 +250,7 @@ impl<'a> Client<'a> {
         hours: u64,
     ) -> Result<(), LivenessFailure> {
         let keep = format!("{hours}h");
-        let change = json!({ "signal": signal.name(), "keep": keep, "tenant": tenant, "may_delete": true });
+        let change = json!({ "signal": signal.name(), "keep": keep, "tenant": tenant, "may_delete": true, "is_immediate": true });
         self.change(RETENTION_PATH, change).await
     }
 

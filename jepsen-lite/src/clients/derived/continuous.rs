@@ -107,7 +107,7 @@ async fn tail_sampling(mut replay: Replay<'_>) -> Result<(), LivenessFailure> {
         let after_seconds = client.hours_since(window.end_unix_nano()) * 3600;
         let policy = json!({ "tail": { "after_seconds": after_seconds, "others": { "probability": 0 } } });
         client
-            .change(SAMPLING_PATH, json!({ "tenant": client.tenant, "policy": policy, "may_delete": true }))
+            .change(SAMPLING_PATH, json!({ "tenant": client.tenant, "policy": policy, "may_delete": true, "is_immediate": true }))
             .await?;
         client.check(&Count::of_failed_spans(&replay.retained_query()), replay.spans() / 4).await;
         client.check(&Count::of_statistics(&replay.retained_query()), replay.spans()).await;

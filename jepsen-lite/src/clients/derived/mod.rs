@@ -142,7 +142,10 @@ async fn tail_sampling(client: Client<'_>) -> Result<(), LivenessFailure> {
     client.write_spans(&Vec::from_iter((0..SAMPLED_SPANS).map(span))).await?;
     let policy = json!({ "tail": { "after_seconds": 3600, "others": { "probability": 0 } } });
     client
-        .change(SAMPLING_PATH, json!({ "tenant": client.tenant, "policy": policy, "may_delete": true }))
+        .change(
+            SAMPLING_PATH,
+            json!({ "tenant": client.tenant, "policy": policy, "may_delete": true, "is_immediate": true }),
+        )
         .await?;
 
     while client.pause().await {

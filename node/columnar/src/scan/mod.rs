@@ -50,7 +50,7 @@ pub use samples_copy::SamplesCopy;
 pub use series::{SelectSeries, SeriesListing, SeriesPredicate};
 pub use times::Times;
 pub use top_logs::{TopLogs, read_logs};
-pub use usage::{GroupSize, StorageUsage, UsageClassifier, UsageItem, UsageVisitor};
+pub use usage::{GroupSize, StorageUsage, UnflushedSize, UsageClassifier, UsageItem, UsageVisitor};
 pub use versions::{ScanCheckpoint, SourceVersion, SourceVisitor};
 pub use watermarks::Watermark;
 

@@ -17,6 +17,16 @@ pub trait StorageUsage {
         visit: &mut dyn FnMut(GroupSize<'_>) -> Result<(), ScanError>,
     ) -> Result<(), ScanError>;
 
+    /// Visits the rows of all tenants in `shards` that are not in segments yet. Blocking.
+    ///
+    /// # Errors
+    /// If `visit` fails.
+    fn each_unflushed(
+        &self,
+        shards: &BTreeSet<Shard>,
+        visit: &mut dyn FnMut(UnflushedSize<'_>) -> Result<(), ScanError>,
+    ) -> Result<(), ScanError>;
+
     /// Divides the bytes of the windows that start in `scope` among a bounded sample of their items. Deleted rows are not
     /// visited. Log records and spans that share a page are weighed together if `class_of` is equal for them. Blocking.
     ///
@@ -43,6 +53,15 @@ pub struct GroupSize<'a> {
     pub final_bytes: f64,
     /// If other segments may have the same rows, the last time at which rows were added, in Unix nanoseconds.
     pub duplicated_unix_nano: Option<u64>,
+}
+
+/// The uncompressed size of the rows that one request has for a tenant and a shard.
+#[derive(Clone, Copy, Debug)]
+pub struct UnflushedSize<'a> {
+    pub tenant: &'a Tenant,
+    pub first_window: Window,
+    pub last_window: Window,
+    pub bytes: f64,
 }
 
 /// Something that occupies bytes. Points count twice: for their resource, and for their metric.

@@ -1,29 +1,87 @@
 //! Selects the stored series of a deletion or an export.
 
-use oteld_columnar::model::{Metric, MetricKind, Series};
-use oteld_columnar::scan::{ScanError, SelectSeries};
-use oteld_query_foundation::{Limits, QueryError};
+use std::ops::ControlFlow;
 
-use super::index_selector::{ExemplarSelector, IndexSelector};
-use super::labels::{LabelPredicate, METRIC_NAME, Matchers};
+use oteld_columnar::model::{Metric, MetricKind, Resource, Series, TENANT_LABEL};
+use oteld_columnar::scan::{ScanError, ScanScope, SelectSeries, SeriesListing};
+use oteld_query_foundation::{LeafContext, Limits, QueryError};
+
+use super::index_selector::{ExemplarSelector, IndexSelector, ResourceSelector};
+use super::labels::{LabelPredicate, METRIC_NAME, MatchOp, Matchers};
+use super::model::stream_label::STREAM_LABEL;
 use super::promotion::Promotion;
 use super::samples::{Names, PART_LABELS};
+use super::translate::{TARGET_INFO, target_info_labels};
 
 /// A series selector that selects stored series. A histogram or summary is selected as a whole, by any of its names.
 pub struct SeriesSelection {
     matchers: Matchers,
+    /// The `=` and `=~` matchers among them.
+    positive: Matchers,
     promotion: Promotion,
+    needs_all_names: bool,
 }
 
 impl SeriesSelection {
     pub fn parse(text: &str, promoted_attributes: &[String], limits: &Limits) -> Result<Self, QueryError> {
-        let matchers = Matchers::new(&super::parse_selector(text, limits)?)?;
+        let mut written = super::parse_selector(text, limits)?;
+        let matchers = Matchers::new(&written)?;
         if let Some(label) = PART_LABELS.iter().find(|label| matchers.references(label)) {
             return Err(QueryError::bad(format!(
                 "a histogram or summary can only be selected as a whole; remove the matcher of `{label}`"
             )));
         }
-        Ok(SeriesSelection { matchers, promotion: Promotion::new(promoted_attributes) })
+        written.retain(|matcher| matches!(matcher.op, MatchOp::Equal | MatchOp::Regex));
+        let positive = Matchers::new(&written)?;
+        let promotion = Promotion::new(promoted_attributes);
+        Ok(SeriesSelection { matchers, positive, promotion, needs_all_names: false })
+    }
+
+    /// Selects a histogram or summary only if the selector matches all of its names.
+    #[must_use]
+    pub fn needing_all_names(self) -> Self {
+        SeriesSelection { needs_all_names: true, ..self }
+    }
+
+    /// Rejects the matchers of labels that a query adds to its result. No stored series has them, so they would select other
+    /// series here.
+    pub fn check_labels(&self) -> Result<(), QueryError> {
+        if self.matchers.references(STREAM_LABEL) {
+            return Err(QueryError::bad(format!(
+                "`{STREAM_LABEL}` is not stored, and depends on the range of a query; add the attribute that it names to \
+                 `query.promoted_attributes` and match that label, or remove the matcher to select all streams"
+            )));
+        }
+        if self.matchers.references(TENANT_LABEL) {
+            return Err(QueryError::bad(format!(
+                "`{TENANT_LABEL}` is not stored; remove its matcher, and name the tenant in the request"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the selector asks for a derived `target_info` that would outlive the selected series, because it does
+    /// not ask for all series of that resource. Negative matchers only exempt series, and ask for nothing.
+    pub fn asks_for_target_info(
+        &self,
+        context: &LeafContext<'_>,
+        scope: &ScanScope,
+    ) -> Result<bool, ScanError> {
+        if !self.matchers.matches_name(TARGET_INFO) {
+            return Ok(false);
+        }
+        let mut search =
+            OtherSeries { asked: IndexSelector::new(&self.positive, &self.promotion), is_found: false };
+        let has_match = |resource: &Resource| {
+            target_info_labels(resource, &self.promotion).is_some_and(|labels| self.matchers.matches(&labels))
+        };
+        context.scan.list_series(
+            scope,
+            context.budget,
+            &mut ResourceSelector::new(&has_match),
+            &mut search,
+        )?;
+        Ok(search.is_found)
     }
 
     /// Returns whether the selector matches a series whose labels are each `arbitrary` or absent.
@@ -60,7 +118,10 @@ impl SeriesSelection {
         IndexSelector::new(&self.matchers, &self.promotion).filtered(move |series: &Series| {
             let is_checkpoint =
                 series.scope.name.starts_with("oteld.") && series.metric.name.ends_with("_checkpoint");
-            !is_checkpoint && filter(series)
+            let is_partial = self.needs_all_names
+                && !series.metric.kind.is_scalar()
+                && !self.unmatched_names(&series.metric).is_empty();
+            !is_checkpoint && !is_partial && filter(series)
         })
     }
 
@@ -80,5 +141,22 @@ impl SeriesSelection {
         let has_parts = matches!(series.metric.kind, MetricKind::Histogram { .. } | MetricKind::Summary);
         let suffix = if has_parts { "_count" } else { "" };
         format!("{name}{suffix}{}", self.promotion.series_labels(series))
+    }
+}
+
+/// Searches for a series that `asked` does not select.
+struct OtherSeries<'a> {
+    asked: IndexSelector<'a>,
+    is_found: bool,
+}
+
+impl SeriesListing for OtherSeries<'_> {
+    fn needs_metric(&self, _: &Metric) -> bool {
+        true
+    }
+
+    fn add(&mut self, series: &Series) -> ControlFlow<()> {
+        self.is_found |= !(self.asked.matches_metric(&series.metric) && self.asked.matches(series));
+        if self.is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }

@@ -1,5 +1,5 @@
-//! Finds what a deletion of metrics removes besides the raw points that its selector returns: other series of the same
-//! histograms and summaries, and rollups.
+//! Finds how a deletion of metrics differs from the raw points that its selector returns: by other series of the same
+//! histograms and summaries, by `target_info`, and by rollups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -9,6 +9,7 @@ use oteld_columnar::model::{Metric, Resolution, Series, Tenant, Window};
 use oteld_columnar::scan::{PointProjection, ScanScope, SeriesListing};
 use oteld_promql::rollup::{Day, rollup_tenant};
 use oteld_promql::selection::SeriesSelection;
+use oteld_promql::translate::TARGET_INFO;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
@@ -24,8 +25,9 @@ fn selection(context: &LeafContext<'_>, deletion: &Deletion) -> Result<SeriesSel
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnmatchedNamesRequest(pub Deletion);
 
-/// Some of the series names that a deletion would remove although its selector does not match them. It is empty only if there
-/// is none. A histogram or summary is one stored series with three names, and can only be deleted whole.
+/// Some of the series names for which a deletion and a query with its selector disagree. It is empty only if there is none.
+/// A histogram or summary is one stored series with three names, and can only be deleted whole. A derived `target_info` is
+/// not stored at all.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UnmatchedNames(pub BTreeSet<String>);
 
@@ -59,6 +61,9 @@ pub(crate) fn unmatched_names(
     UnmatchedNamesRequest(deletion): &UnmatchedNamesRequest,
 ) -> Result<UnmatchedNames, QueryError> {
     let selection = &selection(context, deletion)?;
+    if selection.asks_for_target_info(context, &context.scope(&deletion.extent()))? {
+        return Ok(UnmatchedNames([TARGET_INFO.to_owned()].into()));
+    }
     if !selection.restricts_names() {
         return Ok(UnmatchedNames::default());
     }

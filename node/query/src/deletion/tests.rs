@@ -14,7 +14,7 @@ use oteld_query_testing::{SHARDS, START, TestStore, attributes, padding, pick, s
 
 use super::*;
 
-fn deletion(signal: Signal, query: &str) -> Deletion {
+pub(super) fn deletion(signal: Signal, query: &str) -> Deletion {
     let tenant = "default".to_owned();
     Deletion {
         tenant,
@@ -25,7 +25,7 @@ fn deletion(signal: Signal, query: &str) -> Deletion {
     }
 }
 
-async fn open() -> TestStore {
+pub(super) async fn open() -> TestStore {
     let deletion_matcher = Some(super::match_rows as _);
     TestStore::with_options(oteld_store::StoreOptions { deletion_matcher, ..Default::default() }).await
 }
@@ -38,7 +38,7 @@ fn count(store: &TestStore, deletion: &Deletion) -> u64 {
     .rows
 }
 
-async fn delete(store: &TestStore, deletion: &Deletion) {
+pub(super) async fn delete(store: &TestStore, deletion: &Deletion) {
     delete_all(store, std::slice::from_ref(deletion)).await;
 }
 
@@ -77,6 +77,9 @@ fn queries_are_validated_and_those_that_restrict_nothing_are_recognized() {
         (Metrics, r#"{__name__=~".+", job="a"}"#, Some(false)),
         (Metrics, r#"{__name__=~".+"}"#, Some(true)),
         (Metrics, r#"latency_bucket{le="1"}"#, None),
+        (Metrics, r#"heat{otel_stream!="room=a"}"#, None),
+        (Metrics, r#"heat{"otel.stream"="room=a"}"#, None),
+        (Metrics, r#"heat{__tenant_id__!="a"}"#, None),
         (Metrics, "rate(up[1m])", None),
     ];
     for (signal, query, expected) in table {
@@ -224,7 +227,7 @@ async fn rollups_are_counted_by_day_and_series() {
     assert_eq!(counts.series_max(), 2);
 }
 
-fn random_rows(random: &Random, signal: Signal, shard: u32) -> Rows {
+pub(super) fn random_rows(random: &Random, signal: Signal, shard: u32) -> Rows {
     let keys = ["a", "n"];
     let stream = stream(random, &keys);
     let time = || START + random.in_range(0..2000);
@@ -300,7 +303,7 @@ async fn line_that_a_parser_rejects_is_not_deleted() {
 }
 
 /// Returns a query of a few shapes, so that some of them can be merged.
-fn random_query(random: &Random, signal: Signal) -> String {
+pub(super) fn random_query(random: &Random, signal: Signal) -> String {
     let logs = [
         r#"{service_name=~".+"} |= "$T""#,
         r#"{service_name=~".+"} |~ `$R`"#,

@@ -51,7 +51,7 @@ impl ExportRequest {
     }
 
     fn selection(&self, limits: &Limits) -> Result<Selection, QueryError> {
-        Selection::parse(self.signal, &self.query, &limits.promoted_attributes, limits)
+        Selection::parse(self.signal, &self.query, &limits.promoted_attributes, limits)?.checked()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_columnar::model::internal_tenant::{owner_of, owner_of_sampled};
-use oteld_columnar::model::{Resolution, Window};
+use oteld_columnar::model::{Resolution, Tenant, Window};
 use oteld_columnar::scan::{GroupSize, ScanError};
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::leaf::Merge;
@@ -53,10 +53,13 @@ pub struct WindowSizesRequest {
     pub tenants: BTreeSet<String>,
     pub replicas: u32,
     pub now_unix_nano: u64,
+    /// Whether to include the bytes that may count later, for a preview.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_upper_bound: bool,
 }
 
-/// The bytes of all signals by tenant and window. They omit rollups, indexes that tenants share, and segments that compaction
-/// will shrink.
+/// The bytes of all signals by tenant and window, without rollups. A lower bound also omits memtables, indexes that tenants
+/// share, and segments that compaction will shrink.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WindowSizes(pub BTreeMap<String, BTreeMap<Window, f64>>);
 
@@ -95,23 +98,57 @@ pub(crate) fn tenant_sizes(
     Ok(sizes)
 }
 
+impl WindowSizes {
+    /// Adds bytes to the owner of `tenant`, if the request is about it.
+    fn add(
+        &mut self,
+        context: &LeafContext<'_>,
+        request: &WindowSizesRequest,
+        tenant: &Tenant,
+        window: Window,
+        bytes: f64,
+    ) -> Result<(), ScanError> {
+        let Some(owner) = request.tenants.get(owner_of_sampled(&tenant.0).unwrap_or(&tenant.0)) else {
+            return Ok(());
+        };
+        let windows = self.0.entry(owner.clone()).or_default();
+        let known = btree_bytes::<Window, f64>(windows.len());
+        *windows.entry(window).or_default() += bytes;
+        context.budget.reserve(btree_bytes::<Window, f64>(windows.len()) - known)
+    }
+}
+
 pub(crate) fn window_sizes(
     context: &LeafContext<'_>,
     request: &WindowSizesRequest,
 ) -> Result<WindowSizes, QueryError> {
-    let mut sizes = BTreeMap::<&String, BTreeMap<Window, f64>>::new();
+    let mut sizes = WindowSizes::default();
     each_group(context, request.replicas, &mut |group| {
-        let GroupSize { tenant, window, final_bytes, duplicated_unix_nano, .. } = group;
+        let GroupSize { tenant, window, bytes, final_bytes, duplicated_unix_nano } = group;
         let may_shrink = duplicated_unix_nano
             .is_some_and(|time| request.now_unix_nano.saturating_sub(time) < DEDUPLICATION_NANOS);
-        let owner = request.tenants.get(owner_of_sampled(&tenant.0).unwrap_or(&tenant.0));
-        if let Some(owner) = owner.filter(|_| !may_shrink && final_bytes > 0.0) {
-            let windows = sizes.entry(owner).or_default();
-            let known = btree_bytes::<Window, f64>(windows.len());
-            *windows.entry(window).or_default() += final_bytes;
-            context.budget.reserve(btree_bytes::<Window, f64>(windows.len()) - known)?;
+        if request.is_upper_bound {
+            sizes.add(context, request, tenant, window, bytes)
+        } else if !may_shrink && final_bytes > 0.0 {
+            sizes.add(context, request, tenant, window, final_bytes)
+        } else {
+            Ok(())
         }
-        Ok(())
     })?;
-    Ok(WindowSizes(sizes.into_iter().map(|(tenant, windows)| (tenant.clone(), windows)).collect()))
+    if let Some(usage) = context.scan.storage_usage(request.replicas).filter(|_| request.is_upper_bound) {
+        // A limit always keeps the last two windows.
+        let newest_expirable = Window(Window::of(request.now_unix_nano).0.saturating_sub(2));
+        usage.each_unflushed(&context.shards, &mut |part| {
+            // The windows of the rows are unknown. Bytes displace the most if they are in the last one.
+            sizes.add(context, request, part.tenant, part.last_window, part.bytes)?;
+            sizes.add(
+                context,
+                request,
+                part.tenant,
+                newest_expirable.clamp(part.first_window, part.last_window),
+                0.0,
+            )
+        })?;
+    }
+    Ok(sizes)
 }

@@ -225,8 +225,12 @@ async fn compressing_store() -> TestStore {
 
 /// Returns the bytes of the default tenant that count towards its size limit.
 fn limited_bytes(store: &TestStore) -> f64 {
-    let request =
-        WindowSizesRequest { tenants: ["default".to_owned()].into(), replicas: 1, now_unix_nano: NOW };
+    window_bytes(store, false)
+}
+
+fn window_bytes(store: &TestStore, is_upper_bound: bool) -> f64 {
+    let tenants = ["default".to_owned()].into();
+    let request = WindowSizesRequest { tenants, replicas: 1, now_unix_nano: NOW, is_upper_bound };
     run(store, request).0.values().flat_map(|windows| windows.values()).sum()
 }
 
@@ -261,6 +265,33 @@ async fn size_limit_counts_neither_other_tenants_nor_what_compaction_removes() {
         let counted = limited_bytes(&store);
         assert!((0.8 * alone..=1.001 * alone).contains(&counted), "{counted} of {alone}");
     }
+}
+
+#[tokio::test]
+async fn preview_of_a_size_limit_is_an_upper_bound_at_every_stage() {
+    let store = compressing_store().await;
+    let random = &Random::from_seed(1);
+    for tenant in ["default", "other"] {
+        let rows = logs(random, "shop", START, "paid", 300);
+        store.append_to(&Tenant::new(tenant), RequestId(random.next_u128()), [(Shard(0), rows)]).await;
+    }
+    let mut previews = vec![window_bytes(&store, true)];
+    store.store.flush().await.unwrap();
+    previews.push(window_bytes(&store, true));
+    store.store.compact().await.unwrap();
+    let counted = limited_bytes(&store);
+
+    // The shared segment now awaits a rewrite for the other tenant.
+    let query = r#"{service_name="shop"}"#.to_owned();
+    let tenant = "other".to_owned();
+    let deletion =
+        Deletion { tenant, signal: Signal::Logs, query, time_unix_nano: 0..NOW, ..Deletion::default() };
+    let list = vec![Tombstone { id: 1, deletion, ..Tombstone::default() }];
+    let version = TombstoneVersion { revision: 1, time_unix_nano: 0 };
+    store.store.apply_tombstones(&Tombstones { version, list }).await.unwrap();
+    assert_eq!(limited_bytes(&store), 0.0);
+    previews.push(window_bytes(&store, true));
+    assert!(counted > 0.0 && previews.iter().all(|bytes| *bytes >= counted), "{previews:?} for {counted}");
 }
 
 #[tokio::test]

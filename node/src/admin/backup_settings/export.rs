@@ -67,6 +67,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         metric_reads: _,
         time_unix_nano: _,
         floors: _,
+        period_notices: _,
         losses: _,
         changed_at: _,
     } = state;
@@ -138,6 +139,7 @@ fn sampling_settings(tenant: &str, sampling: &TenantSampling) -> Vec<Setting> {
         factors: _,
         changed_unix_nano: _,
         tail_counts: _,
+        tail_due_unix_nano: _,
     } = sampling;
     let mut settings = Vec::new();
     if *policy != Policy::default() {

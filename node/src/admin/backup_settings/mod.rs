@@ -76,6 +76,7 @@ impl Gatherer {
         let now_unix_nano = self.time_of(&report);
         let target = Target {
             stored: stored_rows(&report),
+            due_unix_nano: self.due_time_of(&report),
             state: report.state,
             now_unix_nano,
             new_hash_key: HashKey(self.env.random.next_u128().to_le_bytes()),

@@ -30,6 +30,7 @@ use super::select;
 use crate::admin::access::check_tenant;
 use crate::admin::backup::{ancestor_setting, ancestors, floors};
 use crate::admin::expiry::{Expiry, StoredRows};
+use crate::admin::notices;
 use crate::admin::rules::CHANGE_BYTES_MAX;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;
 use crate::admin::topology::AdminError;
@@ -40,6 +41,8 @@ pub(super) struct Target {
     /// The rows that a restored setting could delete.
     pub(super) stored: Vec<StoredRows>,
     pub(super) now_unix_nano: u64,
+    /// The end of the notice for a setting that deletes stored rows.
+    pub(super) due_unix_nano: u64,
     /// A random key, which is used if neither the cluster nor the backup has one.
     pub(super) new_hash_key: HashKey,
 }
@@ -91,6 +94,8 @@ pub(super) fn plan(target: Target, request: &RestoreSettings) -> Result<Plan, Ad
     }
     planner.record_source();
     planner.record_ancestors();
+    // Rows that expire when a notice ends are not worth restoring.
+    planner.target.state.period_notices.clear();
     planner.advance_time();
 
     // Spans below the floor of tail sampling are not dropped, but stored as sampled ones.
@@ -300,7 +305,8 @@ impl Planner<'_> {
         let Tombstone { created_unix_nano, deletion, lift, .. } = tombstone;
         let state = &self.target.state;
         let is_same = |other: &&Tombstone| {
-            other.has_same_origin(tombstone) || other.deletion == *deletion && other.lift.or(*lift).is_none()
+            other.has_same_origin(tombstone)
+                || other.deletion.selects_same(deletion) && other.lift.or(*lift).is_none()
         };
         match state.tombstones.list.iter().find(is_same) {
             Some(here) if lift.is_some() && here.lifted_unix_nano().is_none() => {
@@ -309,7 +315,7 @@ impl Planner<'_> {
             None if !state.has_expired(deletion) => {}
             _ => return Ok(None),
         }
-        let end = deletion.range_at(self.target.now_unix_nano).end;
+        let end = deletion.range_at(self.target.due_unix_nano.max(deletion.due_unix_nano)).end;
         let has_rows = self.has_rows(deletion.signal, end, |tenant| owner_of(tenant) == deletion.tenant);
         if lift.is_some() {
             // It deletes no stored row, but keeps its rows out of the restores of earlier backups.
@@ -322,10 +328,12 @@ impl Planner<'_> {
         }
         let objection =
             has_rows.then(|| "it may permanently delete rows that this cluster stores".to_owned());
-        let command = Command::AddTombstone {
-            deletion: deletion.clone().into(),
-            created_unix_nano: *created_unix_nano,
-        };
+        let mut deletion = deletion.clone();
+        if has_rows && deletion.is_active_rule() && state.supports(Feature::RetentionNotices) {
+            deletion.due_unix_nano = self.target.due_unix_nano;
+        }
+        let command =
+            Command::AddTombstone { deletion: deletion.into(), created_unix_nano: *created_unix_nano };
         Ok(Some(Change { command, value: None, objection }))
     }
 
@@ -411,9 +419,11 @@ impl Planner<'_> {
         let now_unix_nano = self.target.now_unix_nano;
         let new_tail = policy.tail.as_ref().filter(|_| policy.tail != current.tail);
         let without_tail = Policy { tail: None, ..policy.clone() };
-        let objection = if new_tail.is_some_and(|tail| {
+        let deletes = new_tail.is_some_and(|tail| {
             self.has_rows(Signal::Traces, floor_at(now_unix_nano, tail.after_seconds), |of| of == tenant)
-        }) {
+        });
+        let has_notice = deletes && self.target.state.supports(Feature::RetentionNotices);
+        let objection = if deletes {
             Some("its tail sampling permanently deletes traces that this cluster stores".to_owned())
         } else {
             (current != Policy::default() && current != without_tail).then(|| DIFFERS.to_owned())
@@ -424,6 +434,7 @@ impl Planner<'_> {
             expect: current.into(),
             policy: Box::new(if is_deferred { without_tail } else { policy.clone() }),
             from_unix_nano: now_unix_nano + CHANGE_DELAY_NANOS,
+            tail_due_unix_nano: has_notice.then_some(self.target.due_unix_nano),
         };
         let value = is_deferred.then(|| "its tail sampling starts after the rows are restored".to_owned());
         Ok(Some(Change { command, value, objection }))
@@ -440,7 +451,7 @@ impl Planner<'_> {
 
     fn retention(&self, tenant: Option<&str>, signal: Signal, seconds: u64) -> Option<Change> {
         let state = &self.target.state;
-        let (here, command) = match tenant {
+        let (here, mut command) = match tenant {
             Some(tenant) => {
                 let expect = state.limits(tenant);
                 let mut limits = expect.clone();
@@ -463,7 +474,13 @@ impl Planner<'_> {
         let Target { stored, now_unix_nano, .. } = &self.target;
         // Most restores go into an empty cluster, and need not copy the metadata for each period.
         let may_delete = seconds > 0 && self.has_rows(signal, floor_at(*now_unix_nano, seconds), |_| true);
-        let objection = if may_delete && !Expiry::of(state, &command, stored, *now_unix_nano).is_empty() {
+        let deletes = may_delete && !Expiry::of(state, &command, stored, *now_unix_nano).is_empty();
+        if (deletes || notices::has_period(state, signal)) && state.supports(Feature::RetentionNotices) {
+            let tenant = tenant.unwrap_or_default().to_owned();
+            let due_unix_nano = self.target.due_unix_nano;
+            command = Command::ChangePeriod { tenant, signal, change: command.into(), due_unix_nano };
+        }
+        let objection = if deletes {
             Some(format!("{value} permanently deletes older rows that this cluster stores"))
         } else {
             here.map(|here| differs(&value, retention_text(here)))

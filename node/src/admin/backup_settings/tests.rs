@@ -61,6 +61,7 @@ impl Cluster {
             expect: Box::default(),
             policy,
             from_unix_nano: 0,
+            tail_due_unix_nano: None,
         });
         cluster.apply(Command::RestoreTailSampling { tenant: tenant(), until: Window::of(NOW - DAY_NANOS) });
         let files = [("a.yaml".to_owned(), Some(oteld_rules::encode(&[]).into()))].into();
@@ -149,6 +150,7 @@ impl Cluster {
             state: self.state.clone(),
             stored: stored.collect(),
             now_unix_nano: NOW,
+            due_unix_nano: NOW + 1,
             new_hash_key: HashKey([99; 16]),
         };
         let Plan { entries, outcome } = plan::plan(target, request).unwrap();

@@ -199,6 +199,9 @@ async fn start_old_cluster(dir: &Path) -> Cluster {
         node.configure(&format!("object_store: {{ url: {url:?}, upload_takeover_after: 1h }}"));
         node.configure("storage: { full_compaction_after: 1s }");
     }
+    for node in &cluster.fronts {
+        node.configure("storage: { size_limit_notice: 1s }");
+    }
     for node in cluster.nodes_mut() {
         node.configure("statistics: { interval: 2s }\nrollups: { interval: 2s }");
         install(node, Version::Old);

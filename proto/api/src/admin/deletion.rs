@@ -35,9 +35,12 @@ pub struct DeleteRows {
     /// Confirms a query that selects everything, or has a label matcher or line filter that accepts the empty value.
     #[serde(default)]
     pub may_select_all: bool,
+    /// Makes a retention rule delete at once. Otherwise a notice comes first, during which it can be removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_immediate: bool,
 }
 
-/// The rows that a [`DeleteRows`] request would delete now.
+/// The rows that a [`DeleteRows`] request would delete: now, or when the notice of a retention rule ends.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DeletionPreview {
     /// The half-open range of event times, in Unix nanoseconds.
@@ -61,10 +64,13 @@ pub struct DeletionExample {
     pub text: String,
 }
 
-/// The response to [`DeleteRows`]. From now on, no complete query result has the rows.
+/// The response to [`DeleteRows`]. Unless a notice comes first, no later complete query result has the rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedDeletion {
     pub id: u64,
+    /// If a retention rule is only announced, the time from which it deletes rows, in Unix nanoseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_unix_nano: Option<u64>,
 }
 
 /// Lifts erased deletion requests, so that the rows which they select can be written again. Either all are lifted or none.

@@ -31,6 +31,9 @@ pub struct ChangeSampling {
     /// Confirms a new or changed tail policy, which permanently deletes stored traces.
     #[serde(default)]
     pub may_delete: bool,
+    /// Applies the tail policy at once. Otherwise a notice comes first, during which a change can be undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_immediate: bool,
     /// Confirms head rules with different probabilities, or head budgets of services, which can drop part of a trace.
     #[serde(default)]
     pub may_split_traces: bool,

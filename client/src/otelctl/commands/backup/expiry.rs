@@ -59,8 +59,9 @@ pub(super) fn predict(
             ));
         } else {
             expired.avoidable.push(format!(
-                "{rows}: they are below this cluster's retention floor, which never falls; \
-                 create the cluster without `retention.*` in its configuration, and let the restore set the periods"
+                "{rows}: they are below this cluster's retention floor, which never falls; undo any change that \
+                 `otelctl cluster status` only announces, or else create the cluster without `retention.*` in its \
+                 configuration, and let the restore set the periods"
             ));
         }
     }

@@ -30,8 +30,8 @@ pub(super) fn rows_of(days_ago: u64) -> [Row; 2] {
     [0, 1].map(|user| Row { time_unix_nano: TODAY - days_ago * DAY + MINUTE + user, user })
 }
 
-fn period_request(tenant: &Tenant<'_>) -> Value {
-    json!({ "signal": "logs", "keep": PERIOD, "tenant": tenant.client.tenant, "may_delete": true })
+fn period_request(tenant: &Tenant<'_>, keep: &str) -> Value {
+    json!({ "signal": "logs", "keep": keep, "tenant": tenant.client.tenant, "may_delete": true })
 }
 
 fn limit_request(tenant: &Tenant<'_>, bytes_max: Option<u64>) -> Value {
@@ -43,10 +43,35 @@ async fn hesitate(tenant: &Tenant<'_>) {
     while tenant.client.pause().await && !tenant.client.shared.one_in(25) {}
 }
 
+/// Sets a policy and undoes it. If the faults let that happen within the notice, no row may be missing.
+async fn undo_within_notice(
+    tenant: &Tenant<'_>,
+    path: &str,
+    set: &Value,
+    undo: Value,
+    coverage: &Coverage,
+) -> Result<(), LivenessFailure> {
+    let client = tenant.client;
+    // The model is also that of backups, which restore the policy but not its removal.
+    let before = tenant.model.borrow().clone();
+    tenant.model.borrow_mut().release(coverage);
+    let since = Instant::now();
+    let set = client.acknowledgement(path, set, true).await?;
+    sleep(SIZE_LIMIT_NOTICE / 2).await;
+    client.change(path, undo).await?;
+    // Clocks drift by up to 5 %.
+    if !set.was_repeated && since.elapsed() < SIZE_LIMIT_NOTICE.mul_f64(0.9) {
+        Tenant { model: before.into(), ..Tenant::new(client) }.verify().await?;
+    }
+    Ok(())
+}
+
 pub(super) async fn by_period(tenant: &Tenant<'_>) -> Result<(), LivenessFailure> {
     hesitate(tenant).await;
     let old = Coverage { time_unix_nano: 0..PERIOD_START, user: None };
-    tenant.set_policy(RETENTION_PATH, period_request(tenant), &old).await?;
+    let set = period_request(tenant, PERIOD);
+    undo_within_notice(tenant, RETENTION_PATH, &set, period_request(tenant, "forever"), &old).await?;
+    tenant.set_policy(RETENTION_PATH, set, &old).await?;
     tenant.watch().await;
     tenant.until_gone("the period has applied", |time| time < PERIOD_START).await
 }
@@ -77,19 +102,9 @@ pub(super) async fn within_limit(tenant: &Tenant<'_>) -> Result<(), LivenessFail
 pub(super) async fn beyond_limit(tenant: &Tenant<'_>) -> Result<(), LivenessFailure> {
     let client = tenant.client;
     hesitate(tenant).await;
-    // The model is also that of backups, which restore the limit but not its removal.
-    let before = tenant.model.borrow().clone();
-    tenant.model.borrow_mut().release(&EVERYTHING);
-    let since = Instant::now();
-    let set = client.acknowledgement(SIZE_LIMIT_PATH, &limit_request(tenant, Some(1)), true).await?;
-    sleep(SIZE_LIMIT_NOTICE / 2).await;
-    client.change(SIZE_LIMIT_PATH, limit_request(tenant, None)).await?;
-    // Clocks drift by up to 5 %.
-    if !set.was_repeated && since.elapsed() < SIZE_LIMIT_NOTICE.mul_f64(0.9) {
-        Tenant { model: before.into(), ..Tenant::new(client) }.verify().await?;
-    }
-
-    client.change(SIZE_LIMIT_PATH, limit_request(tenant, Some(1))).await?;
+    let set = limit_request(tenant, Some(1));
+    undo_within_notice(tenant, SIZE_LIMIT_PATH, &set, limit_request(tenant, None), &EVERYTHING).await?;
+    client.change(SIZE_LIMIT_PATH, set).await?;
     tenant.watch().await;
     // After a catch-up, a segment may not count for an hour, which spares the newest windows. Any other one expires the oldest.
     tenant.until_gone("the size limit has applied", |time| time < TODAY - (DAYS_AGO[3] - 1) * DAY).await
@@ -123,7 +138,9 @@ pub(super) async fn free_full_disk(small: &Tenant<'_>, large: &Tenant<'_>) -> Re
     }
     client.shared.count(evidence::DISKS_FILLED);
 
-    large.set_policy(RETENTION_PATH, period_request(large), &EVERYTHING).await?;
+    let mut at_once = period_request(large, PERIOD);
+    at_once["is_immediate"] = true.into();
+    large.set_policy(RETENTION_PATH, at_once, &EVERYTHING).await?;
     let deadline = Instant::now() + client.catch_up_max;
     let mut written = 0;
     while written < 2 * WRITES {

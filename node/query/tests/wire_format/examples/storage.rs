@@ -33,6 +33,7 @@ pub(super) fn deletion_and_export() -> Vec<Example> {
         time_unix_nano: day().time_unix_nano(),
         keep_seconds: None,
         future_unix_nano: vec![day().time_unix_nano().end + MINUTE],
+        ..Deletion::default()
     };
     let export = ExportRequest {
         signal: Signal::Logs,
@@ -54,7 +55,12 @@ pub(super) fn deletion_and_export() -> Vec<Example> {
 pub(super) fn usage_and_metadata() -> Vec<Example> {
     let replicas = 3;
     let now_unix_nano = TIME.end;
-    let window_sizes = WindowSizesRequest { tenants: ["default".into()].into(), replicas, now_unix_nano };
+    let window_sizes = WindowSizesRequest {
+        tenants: ["default".into()].into(),
+        replicas,
+        now_unix_nano,
+        is_upper_bound: false,
+    };
     let signal = Signal::Logs;
     let prefix = LogPrefix { boot: 2, nonce: 9, sequence: 40 };
     let since = vec![Watermark { replica: ReplicaId(7), prefix, shards: [SHARD].into() }];

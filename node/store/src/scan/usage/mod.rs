@@ -1,5 +1,5 @@
-//! Attributes the bytes of segments to tenants, series and rows (`docs/design/retention.md`). Memtables are not
-//! counted.
+//! Attributes the bytes of segments to tenants, series and rows (`docs/design/retention.md`). Memtables are
+//! counted separately.
 //!
 //! All sizes are those of the whole cluster: a replica stands for all replicas of its shards.
 
@@ -8,9 +8,9 @@ mod series;
 
 use std::collections::BTreeSet;
 
-use oteld_columnar::model::{Shard, Signal};
+use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_columnar::scan::{
-    GroupSize, ScanBudget, ScanError, ScanScope, StorageUsage, UsageClassifier, UsageVisitor,
+    GroupSize, ScanBudget, ScanError, ScanScope, StorageUsage, UnflushedSize, UsageClassifier, UsageVisitor,
 };
 use oteld_env::cancellation_point;
 
@@ -69,6 +69,30 @@ impl StorageUsage for PinUsage<'_> {
             }
         }
         Ok(())
+    }
+
+    fn each_unflushed(
+        &self,
+        shards: &BTreeSet<Shard>,
+        visit: &mut dyn FnMut(UnflushedSize<'_>) -> Result<(), ScanError>,
+    ) -> Result<(), ScanError> {
+        let mut outcome = Ok(());
+        for pinned in &self.pin.buckets {
+            pinned.bucket.each(pinned.len, |part| {
+                cancellation_point();
+                let header = part.header();
+                let is_live = self.pin.floor(pinned.signal, &header.tenant) <= header.max_time_unix_nano;
+                if outcome.is_ok() && is_live && shards.contains(&header.shard) {
+                    outcome = visit(UnflushedSize {
+                        tenant: &header.tenant,
+                        first_window: part.window(),
+                        last_window: Window::of(header.max_time_unix_nano),
+                        bytes: (u64::from(self.replicas) * part.byte_count()) as f64,
+                    });
+                }
+            });
+        }
+        outcome
     }
 
     fn sample(
