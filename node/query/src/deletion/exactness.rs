@@ -141,7 +141,7 @@ async fn deleted_series_equal_queried_series_for_every_label_of_a_result() {
 }
 
 #[tokio::test]
-async fn histogram_that_arrives_after_the_plan_keeps_the_names_that_were_not_selected() {
+async fn partly_selected_histogram_that_arrives_later_is_kept() {
     let random = &Random::from_seed(1);
     let store = open().await;
     let selected = whole(Signal::Metrics, r#"{__name__=~"heat|wait_bucket"}"#);
