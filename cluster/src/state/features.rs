@@ -48,6 +48,11 @@ pub enum Feature {
     TenantWidths,
     /// Enables the removal of expired tokens, which the previous release would keep in its copy of the metadata.
     TokenCleanup,
+    /// Enables the identities of log records and deltas that hold in any batch. A front of the previous release would give
+    /// a retry other identities.
+    ContentIdentity,
+    /// Enables the entity references of resources, which the previous release would drop in a flush.
+    EntityRefs,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -73,6 +78,7 @@ impl Feature {
             | Feature::MultiTenantQueries
             | Feature::TenantWidths
             | Feature::TokenCleanup => 2,
+            Feature::ContentIdentity | Feature::EntityRefs => 3,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

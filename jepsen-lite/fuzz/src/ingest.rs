@@ -32,7 +32,7 @@ pub fn protobuf(signal: Signal, data: &[u8]) {
 pub fn loki_push(data: &[u8]) {
     use oteld_ingest::decode::{PushFormat, decode_loki_push};
     for format in [PushFormat::Protobuf, PushFormat::Json] {
-        round_trip(|context, ticket| decode_loki_push(format, context, None, data, ticket));
+        round_trip(|context, ticket| decode_loki_push(format, context, data, ticket));
     }
 }
 
@@ -55,7 +55,7 @@ fn round_trip(decode: impl Fn(DecodeContext<'_>, &mut Ticket) -> Result<DecodedR
     let request = RequestId(1);
     let series_cache = &SeriesCache::new(1 << 20);
     let occurrence = Occurrence { id: request, arrived_unix_nano: 1 << 40 };
-    let context = DecodeContext { redactor: None, tenant, occurrence, series_cache };
+    let context = DecodeContext { redactor: None, tenant, occurrence, series_cache, keeps_entity_refs: true };
     let decode = || decode(context, &mut Admission::new(AdmitOptions::default()).ticket());
     let Ok(DecodedRequest { rows, .. }) = decode() else { return };
     if rows.is_empty() {

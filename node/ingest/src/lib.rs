@@ -1,9 +1,10 @@
-//! The per-row stages of the write path on a front node: [`admit`], [`decompress`], [`decode`] and [`route`].
-//! Performs no I/O.
+//! The per-row stages of the write path on a front node: [`admit`], [`decompress`], [`decode`], [`identity`] and
+//! [`route`]. Performs no I/O.
 
 pub mod admit;
 pub mod decompress;
 pub mod decode;
+pub mod identity;
 pub mod route;
 
 use oteld_columnar::model::RequestId;

@@ -61,6 +61,7 @@ impl<'a> LabeledScan<'a> {
             attributes: self.attributes(&stored.attributes),
             dropped_attributes_count: stored.dropped_attributes_count,
             schema_url: stored.schema_url.clone(),
+            entity_refs: stored.entity_refs.clone(),
         }
     }
 

@@ -2,9 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value};
+use opentelemetry_proto::tonic::common::v1::{
+    AnyValue, EntityRef, InstrumentationScope, KeyValue, any_value::Value,
+};
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use oteld_columnar::model::span::SPAN_TYPE;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value as Json, json};
@@ -17,6 +20,8 @@ pub(super) enum Dialect {
     Protobuf,
     /// OTLP/JSON, which Jaeger uses: ids are hexadecimal, and enums are numbers.
     Otlp,
+    /// The same, with the type of a span in its own field, which Jaeger and Tempo lack.
+    Export,
 }
 
 /// JSON object builder that omits default values, as protobuf JSON does.
@@ -43,7 +48,7 @@ impl Object {
     pub(super) fn id(self, key: &str, id: &[u8], dialect: Dialect) -> Self {
         match dialect {
             Dialect::Protobuf => self.text(key, &BASE64.encode(id)),
-            Dialect::Otlp => self.text(key, &hex::encode(id)),
+            Dialect::Otlp | Dialect::Export => self.text(key, &hex::encode(id)),
         }
     }
 
@@ -102,13 +107,13 @@ pub(super) fn trace_v2(spans: &[ResourceSpans], message: &str) -> impl Serialize
 
 /// An OTLP `TracesData` in the envelope of Jaeger's API v3.
 pub(super) fn jaeger_v3(spans: &[ResourceSpans]) -> impl Serialize {
-    Object::default().done_with("result", otlp(spans))
+    Object::default().done_with("result", otlp(spans, Dialect::Otlp))
 }
 
 /// An OTLP `TracesData`, which is also an export request.
-pub(super) fn otlp(spans: &[ResourceSpans]) -> impl Serialize {
+pub(super) fn otlp(spans: &[ResourceSpans], dialect: Dialect) -> impl Serialize {
     Object::default()
-        .done_with("resourceSpans", lazy_list(spans.iter().map(|of| resource_spans(of, Dialect::Otlp))))
+        .done_with("resourceSpans", lazy_list(spans.iter().map(move |of| resource_spans(of, dialect))))
 }
 
 fn resource_spans(spans: &ResourceSpans, dialect: Dialect) -> impl Serialize {
@@ -122,6 +127,16 @@ pub(super) fn resource(resource: &Resource) -> Json {
     Object::default()
         .list("attributes", &resource.attributes, key_value)
         .u32("droppedAttributesCount", resource.dropped_attributes_count)
+        .list("entityRefs", &resource.entity_refs, entity_ref)
+        .done()
+}
+
+fn entity_ref(entity: &EntityRef) -> Json {
+    Object::default()
+        .text("schemaUrl", &entity.schema_url)
+        .text("type", &entity.r#type)
+        .list("idKeys", &entity.id_keys, |key| key.as_str().into())
+        .list("descriptionKeys", &entity.description_keys, |key| key.as_str().into())
         .done()
 }
 
@@ -154,10 +169,13 @@ fn span(span: &Span, dialect: Dialect) -> Json {
         Ok(kind) if dialect == Dialect::Protobuf => object.with("kind", kind.as_str_name().into()),
         _ => object.with("kind", span.kind.into()),
     };
+    let (span_type, attributes) =
+        if dialect == Dialect::Export { split_type(&span.attributes) } else { ("", &span.attributes[..]) };
     object
+        .text("type", span_type)
         .u64("startTimeUnixNano", span.start_time_unix_nano)
         .u64("endTimeUnixNano", span.end_time_unix_nano)
-        .list("attributes", &span.attributes, key_value)
+        .list("attributes", attributes, key_value)
         .u32("droppedAttributesCount", span.dropped_attributes_count)
         .list("events", &span.events, event)
         .u32("droppedEventsCount", span.dropped_events_count)
@@ -165,6 +183,18 @@ fn span(span: &Span, dialect: Dialect) -> Json {
         .u32("droppedLinksCount", span.dropped_links_count)
         .with("status", status(span.status.as_ref().unwrap_or(&Status::default()), dialect))
         .done()
+}
+
+/// Separates the type of a span, which the decoder has appended to its attributes, from the others.
+fn split_type(attributes: &[KeyValue]) -> (&str, &[KeyValue]) {
+    if let Some((last, others)) = attributes.split_last()
+        && last.key == SPAN_TYPE
+        && let Some(AnyValue { value: Some(Value::StringValue(span_type)) }) = &last.value
+        && !span_type.is_empty()
+    {
+        return (span_type, others);
+    }
+    ("", attributes)
 }
 
 fn status(status: &Status, dialect: Dialect) -> Json {

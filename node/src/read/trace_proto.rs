@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use opentelemetry_proto::tonic::common::v1::{
-    AnyValue, ArrayValue, InstrumentationScope, KeyValue, KeyValueList, any_value::Value,
+    AnyValue, ArrayValue, EntityRef, InstrumentationScope, KeyValue, KeyValueList, any_value::Value,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use oteld_columnar::model::resource::{ENTITY_DESCRIPTION_KEYS, ENTITY_ID_KEYS, ENTITY_SCHEMA_URL};
 use oteld_columnar::model::{self, SpanRow, StreamId};
 use oteld_env::cancellation_point;
 use prost::Message;
@@ -77,8 +78,23 @@ pub(super) fn otlp_resource(resource: &model::Resource) -> Resource {
     Resource {
         attributes: key_values(&resource.attributes),
         dropped_attributes_count: resource.dropped_attributes_count,
-        ..Resource::default()
+        entity_refs: resource.entity_refs.iter().filter_map(entity_ref).collect(),
     }
+}
+
+fn entity_ref((entity_type, fields): (&str, &model::AnyValue)) -> Option<EntityRef> {
+    let model::AnyValue::KeyValues(fields) = fields else { return None };
+    Some(EntityRef {
+        schema_url: fields.get_str(ENTITY_SCHEMA_URL)?.to_owned(),
+        r#type: entity_type.to_owned(),
+        id_keys: texts(fields.get(ENTITY_ID_KEYS)?),
+        description_keys: texts(fields.get(ENTITY_DESCRIPTION_KEYS)?),
+    })
+}
+
+fn texts(array: &model::AnyValue) -> Vec<String> {
+    let model::AnyValue::Array(values) = array else { return Vec::new() };
+    values.iter().map(|value| model::value_text(value).into_owned()).collect()
 }
 
 pub(super) fn otlp_scope(scope: &model::Scope) -> InstrumentationScope {

@@ -196,7 +196,13 @@ impl GroupBackend {
         let tenant = Tenant::new(&self.id.tenant);
         let cache = receive.series_cache.clone();
         let decode = move || {
-            let context = DecodeContext { tenant: &tenant, occurrence, series_cache: &cache, redactor: None };
+            let context = DecodeContext {
+                tenant: &tenant,
+                occurrence,
+                series_cache: &cache,
+                redactor: None,
+                keeps_entity_refs: true,
+            };
             (decode_remote_write(context, &Default::default(), &message, &mut ticket), ticket)
         };
         let (decoded, _ticket) = self.blocking(decode).await;

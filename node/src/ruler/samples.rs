@@ -109,6 +109,7 @@ mod tests {
                 occurrence,
                 series_cache: &SeriesCache::new(0),
                 redactor: None,
+                keeps_entity_refs: true,
             };
             let mut ticket = Admission::new(Default::default()).ticket();
             let decoded = decode_remote_write(context, &Default::default(), &message, &mut ticket).unwrap();

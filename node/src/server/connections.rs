@@ -24,8 +24,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::write::retry_detection::ClientConnection;
-
 /// Idle timeout for connections without a request in flight. Longer than typical client timeouts, so that the
 /// client closes first.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -180,9 +178,9 @@ impl ConnectionPermit {
         self.state.in_flight.load(Ordering::Relaxed) == 0 && u128::from(silent_ms) >= IDLE_MAX.as_millis()
     }
 
-    /// Wraps `conn` to record its activity and report I/O errors to `client`.
-    pub(super) fn watch(self: &Arc<Self>, conn: Conn, client: Arc<ClientConnection>) -> TrackedConnection {
-        TrackedConnection { conn, permit: self.clone(), client }
+    /// Wraps `conn` to record its activity.
+    pub(super) fn watch(self: &Arc<Self>, conn: Conn) -> TrackedConnection {
+        TrackedConnection { conn, permit: self.clone() }
     }
 }
 
@@ -228,22 +226,16 @@ impl HttpBody for GuardedBody {
     }
 }
 
-/// Connection wrapper that records activity and I/O errors. Needed because hyper treats an error between two
-/// requests as a clean close.
+/// Connection wrapper that records activity.
 pub(super) struct TrackedConnection {
     conn: Conn,
     permit: Arc<ConnectionPermit>,
-    client: Arc<ClientConnection>,
 }
 
 impl TrackedConnection {
     fn record_activity<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        match &done {
-            Poll::Ready(Ok(_)) => {
-                self.permit.state.last_byte_ms.store(self.permit.connections.now_ms(), Ordering::Relaxed);
-            }
-            Poll::Ready(Err(_)) => self.client.broke(),
-            Poll::Pending => {}
+        if let Poll::Ready(Ok(_)) = &done {
+            self.permit.state.last_byte_ms.store(self.permit.connections.now_ms(), Ordering::Relaxed);
         }
         done
     }

@@ -32,14 +32,13 @@ use crate::read::leaf_client::ReadState;
 use crate::read::slow_log::SlowLog;
 use crate::readiness::Readiness;
 use crate::ruler::{self, Ruler};
-use crate::storage::service::{ClaimHandler, StorageParts};
+use crate::storage::service::StorageParts;
 use crate::telemetry::requests::traced;
 use crate::usage::SizeLimits;
 use crate::write::head_sampling::HeadSampler;
 use crate::write::receive::{EventTimes, ReceiveState};
 use crate::write::replicate::Replicator;
 use crate::write::restore::Restore;
-use crate::write::retry_detection::{KnownFronts, RetryDetector};
 use crate::{doctor, mcp};
 
 /// The ingest, query and restore components of a node with the front role.
@@ -106,8 +105,7 @@ impl Front {
         receive.series_cache = series_cache;
         receive.stages = env.stages.clone();
         receive.clock = env.clock.clone();
-        let others = KnownFronts::new(config.node.name.clone(), view.clone(), peers.clone());
-        receive.retry_detector = RetryDetector::new(env.random.clone(), Some(Box::new(others)));
+        receive.random = env.random.clone();
         receive.times = Some(EventTimes {
             clock: env.clock.clone(),
             past_max: config.ingest.age_max,
@@ -226,12 +224,6 @@ impl Front {
 
     fn spawn_job(&self, env: &Env, job: impl PeriodicJob + 'static, stop: &CancellationToken) {
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.jobs.clone().run(job)));
-    }
-
-    /// Returns the RPC handler that other front nodes call to check whether a log request is a retry.
-    pub(super) fn claim_handler(&self) -> ClaimHandler {
-        let repeats = self.receive.retry_detector.clone();
-        Arc::new(move |request| repeats.handle_claim(request))
     }
 
     /// Returns the routes of the query APIs, with tracing, and the MCP server that calls them.

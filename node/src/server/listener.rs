@@ -11,7 +11,7 @@ use axum::Router;
 use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper::{Request, Response, Version};
+use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use oteld_env::{Conn, Env};
@@ -24,7 +24,6 @@ use tracing::{debug, warn};
 use super::connections::{ConnectionPermit, Connections};
 use crate::auth::AuditLog;
 use crate::tls::{Audience, Tls};
-use crate::write::retry_detection::ClientConnection;
 
 /// Backoff after a failed `accept`, usually from file descriptor exhaustion. Prevents a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -142,13 +141,9 @@ async fn serve_connection(
 ) {
     let place = Arc::new(place);
     let started = place.clone();
-    let client = Arc::new(ClientConnection::default());
-    let answered = client.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let mut router = router.clone();
         let guard = started.request();
-        let on_connection = client.request(request.version() == Version::HTTP_2);
-        request.extensions_mut().insert(on_connection);
         request.extensions_mut().insert(address);
         async move {
             let response: Response<Body> = router.call(request).await?;
@@ -162,9 +157,7 @@ async fn serve_connection(
     if audience == Audience::Nodes {
         builder.http2().max_pending_accept_reset_streams(NODE_PENDING_RESETS_MAX);
     }
-    let mut serving = pin!(
-        builder.serve_connection_with_upgrades(TokioIo::new(place.watch(conn, answered.clone())), service)
-    );
+    let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(place.watch(conn)), service));
     let mut is_stopping = false;
     let mut is_needed = false;
     loop {
@@ -172,10 +165,8 @@ async fn serve_connection(
             biased;
             ended = serving.as_mut() => {
                 if let Err(error) = ended {
-                    answered.broke();
                     debug!(%error, "client connection failed");
                 }
-                answered.ended();
                 return;
             }
             // An evicted connection closes as soon as any buffered response is written.

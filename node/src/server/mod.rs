@@ -162,15 +162,8 @@ impl Node {
             client_routes: Vec::new(),
             servers: Vec::new(),
         };
-        let claims = front.as_ref().map(|front| front.claim_handler());
-        let service = NodeService::new(
-            env.clone(),
-            parts.clone(),
-            metrics.own_status(),
-            claims,
-            view.clone(),
-            stop.clone(),
-        );
+        let service =
+            NodeService::new(env.clone(), parts.clone(), metrics.own_status(), view.clone(), stop.clone());
         if let Err(error) = node.listen(&view, service, front.as_deref(), gatherer.clone()).await {
             // Listeners that already started would keep the store open and locked.
             node.stop().await;

@@ -29,7 +29,6 @@ use crate::server::{storage_metrics, tenant_metrics};
 use crate::storage::service::StorageParts;
 use crate::telemetry::metrics::{Metric, MetricSource, to_text};
 use crate::telemetry::stages::StageCollector;
-use crate::write::retry_detection::Classification;
 
 /// Period over which the ingest rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(10);
@@ -325,12 +324,6 @@ fn front_metrics(front: &Front, metrics: &mut Vec<Metric>) {
     let help = "Entries of Loki push without a valid timestamp, which got their arrival time.";
     let undated = front.receive.metrics.undated_entries.get();
     metrics.push(Metric::counter("oteld.receive.undated_entries", "{item}", help, undated));
-    let help = "Log requests identical to an earlier one, by retry classification.";
-    for classification in Classification::ALL {
-        let count = front.receive.retry_detector.count(classification);
-        let metric = Metric::counter("oteld.receive.identical_requests", "{request}", help, count);
-        metrics.push(metric.with("classified_as", classification.name()));
-    }
     let admission = front.receive.admission.snapshot();
     let help = "Memory reserved by write requests in flight.";
     metrics.push(Metric::gauge("oteld.admit.memory", "By", help, admission.used_bytes));

@@ -14,14 +14,13 @@ use oteld_env::{Env, bound};
 use oteld_rpc::node::node_server::{Node, NodeServer};
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{
-    AppendReply, AppendRequest, CaughtUpReply, CaughtUpRequest, CheckReply, CheckRequest, ClaimReply,
-    ClaimRequest, DigestsReply, DigestsRequest, Envelope, FenceReply, FenceRequest, FetchReply, FetchRequest,
-    FindLogsReply, FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest,
-    ObjectRepairReply, ObjectRepairRequest, ObjectsReply, ObjectsRequest, Refusal, ShardDigest,
-    SnapshotCutReply, SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply,
-    SnapshotIdsRequest, SnapshotReleaseReply, SnapshotReleaseRequest, SnapshotReply, SnapshotRequest,
-    StatusReply, StatusRequest, TailReply, TailRequest, UploadReply, UploadRequest, WriteBackReply,
-    WriteBackRequest,
+    AppendReply, AppendRequest, CaughtUpReply, CaughtUpRequest, CheckReply, CheckRequest, DigestsReply,
+    DigestsRequest, Envelope, FenceReply, FenceRequest, FetchReply, FetchRequest, FindLogsReply,
+    FindLogsRequest, LeafReply, LeafRequest, MetadataReply, MetadataRequest, ObjectRepairReply,
+    ObjectRepairRequest, ObjectsReply, ObjectsRequest, Refusal, ShardDigest, SnapshotCutReply,
+    SnapshotCutRequest, SnapshotFileReply, SnapshotFileRequest, SnapshotIdsReply, SnapshotIdsRequest,
+    SnapshotReleaseReply, SnapshotReleaseRequest, SnapshotReply, SnapshotRequest, StatusReply, StatusRequest,
+    TailReply, TailRequest, UploadReply, UploadRequest, WriteBackReply, WriteBackRequest,
 };
 use oteld_store::{Store, TailError};
 use oteld_types::{LogPrefix, ReplicaId};
@@ -73,27 +72,20 @@ pub struct NodeService {
     env: Env,
     parts: Arc<OnceLock<StorageParts>>,
     own_status: OwnStatusSource,
-    claim_handler: Option<ClaimHandler>,
     view: ClusterView,
     stop: CancellationToken,
 }
 
-/// Handler for the `Claim` RPC, which front nodes send each other to detect retried log requests
-/// (PROTOCOL, F4).
-pub type ClaimHandler = Arc<dyn Fn(&ClaimRequest) -> ClaimReply + Send + Sync>;
-
 impl NodeService {
-    /// Creates the service. `claim_handler` serves retry detection RPCs and is set only on front nodes.
-    /// `stop` ends append streams and long polls, which would otherwise block shutdown.
+    /// Creates the service. `stop` ends append streams and long polls, which would otherwise block shutdown.
     pub fn new(
         env: Env,
         parts: Arc<OnceLock<StorageParts>>,
         own_status: OwnStatusSource,
-        claim_handler: Option<ClaimHandler>,
         view: ClusterView,
         stop: CancellationToken,
     ) -> Self {
-        NodeService { env, parts, own_status, claim_handler, view, stop }
+        NodeService { env, parts, own_status, view, stop }
     }
 
     fn parts(&self) -> Result<&StorageParts, Refusal> {
@@ -408,13 +400,6 @@ impl Node for NodeService {
             snapshots.release(&request.get_ref().snapshot);
         }
         Ok(Response::new(SnapshotReleaseReply {}))
-    }
-
-    async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {
-        let answer = self.claim_handler.as_ref().ok_or_else(|| {
-            Status::unavailable("cannot check for a retried request: this node lacks the front role")
-        })?;
-        Ok(Response::new(answer(&request.into_inner())))
     }
 
     async fn find_logs(&self, request: Request<FindLogsRequest>) -> Result<Response<FindLogsReply>, Status> {

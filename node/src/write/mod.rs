@@ -1,9 +1,7 @@
 //! The write path of a front node: receive → admit → decode → sample → route → replicate. Admission, decoding
-//! and routing are in [`oteld_ingest`]. `retry_detection` distinguishes retries from separate requests with
-//! identical bodies.
+//! and routing are in [`oteld_ingest`].
 
 pub mod receive;
-pub mod retry_detection;
 pub mod request;
 pub mod head_sampling;
 pub(crate) mod deleted;

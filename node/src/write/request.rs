@@ -74,9 +74,6 @@ pub trait Ingest: Send + Sync {
 /// Result of a write that reached a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteOutcome {
-    /// Whether a replica in the quorum had already stored rows under this request id. The earlier copy may
-    /// have come from any front node or from a peer replica.
-    pub was_duplicate: bool,
     /// The rows that every replica in their quorum had already stored under this request id.
     pub duplicate_rows: u64,
 }

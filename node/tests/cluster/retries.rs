@@ -1,12 +1,11 @@
-//! Tests retry detection: a retry through any front is deduplicated, while identical requests that are not
-//! retries and identical records in different requests are all stored.
+//! Tests that a recognizable retry through any front is deduplicated, and that requests which a sender can repeat are all
+//! stored.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::collector::logs::v1::logs_service_client::LogsServiceClient;
 use oteld_api::admin::LAYOUTS_PATH;
-use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -14,47 +13,6 @@ use tokio::sync::watch;
 use crate::harness::{Cluster, Node, client};
 use crate::process::until;
 use crate::send::{Export, Front, WAYS, Way, logs, metrics, now, post, spans};
-
-/// Returns the `/metrics` line that reports the front's open OTLP/HTTP connections.
-async fn connections(front: &Front) -> String {
-    let metrics =
-        front.http.get(format!("{}/metrics", front.query)).send().await.unwrap().text().await.unwrap();
-    let mut lines = metrics.lines().filter(|line| line.starts_with("oteld_connections{"));
-    lines.find(|line| line.contains("OTLP/HTTP")).expect("each socket has one").to_owned()
-}
-
-/// Sends a request and resets the connection without reading the 200 response, to simulate a lost
-/// acknowledgement.
-async fn send_in_vain(front: &Front, path: &str, content_type: &str, body: &[u8]) {
-    let before = connections(front).await;
-    // An exporter's backoff. Attempts in quicker succession look like separate requests.
-    let backoff = || tokio::time::sleep(Duration::from_millis(150));
-    let address = front.otlp_http.strip_prefix("http://").unwrap();
-    let head = format!(
-        "POST {path} HTTP/1.1\r\nhost: {address}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\r\n",
-        body.len()
-    );
-    let stream = until("a success", async || {
-        backoff().await;
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
-        let mut status = [0; 12];
-        assert_eq!(stream.peek(&mut status).await.unwrap(), status.len());
-        match &status {
-            b"HTTP/1.1 200" => Ok(stream),
-            status => Err(String::from_utf8_lossy(status).into_owned().into()),
-        }
-    })
-    .await;
-    // A zero linger time makes the close send a TCP reset.
-    SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
-    drop(stream);
-    until("the front notices", async || {
-        let now = connections(front).await;
-        if now == before { Ok(()) } else { Err(now.into()) }
-    })
-    .await;
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_at_another_front_counts_once() {
@@ -78,12 +36,17 @@ async fn retry_at_another_front_counts_once() {
         two.store(export, Way::Grpc).await;
         one.store(export, Way::HttpProtobuf).await;
     }
-    // A log record's identity includes the request that delivered it.
-    let export = logs("retried", records);
-    for front in [one, two, two, one] {
-        send_in_vain(front, "/v1/logs", "application/x-protobuf", &export.to_bytes()).await;
+    // Their clock has advanced, so these records cannot be logged again. A Collector may merge their blocks.
+    let halves = [&records[..20], &records[20..]].map(|half| logs("retried", half.to_vec()));
+    let blocks = halves.iter().flat_map(|half| match half {
+        Export::Logs(request) => request.resource_logs.clone(),
+        _ => unreachable!(),
+    });
+    let merged = Export::Logs(ExportLogsServiceRequest { resource_logs: blocks.collect() });
+    for (front, export) in [(one, &halves[0]), (two, &halves[0]), (two, &halves[1]), (one, &merged)] {
+        front.store(export, Way::HttpProtobuf).await;
     }
-    two.store(&export, Way::Grpc).await;
+    two.store(&merged, Way::Grpc).await;
     for front in [one, two] {
         let lines = front.lines("retried", time..time + 1_000_000_000).await.unwrap();
         assert_eq!(lines, (0..40).map(|n| (format!("record {n}"), 1)).collect());
@@ -99,11 +62,15 @@ async fn retry_at_another_front_counts_once() {
 
     // A record without a timestamp keeps the arrival time of the first attempt.
     let before = now();
-    let mixed = logs("mixed", [(before, "dated".to_owned()), (0, "undated".to_owned())]);
-    send_in_vain(one, "/v1/logs", "application/x-protobuf", &mixed.to_bytes()).await;
-    send_in_vain(two, "/v1/logs", "application/x-protobuf", &mixed.to_bytes()).await;
+    let mixed = logs(
+        "mixed",
+        [(before, "dated"), (before + 1, "dated"), (0, "undated")]
+            .map(|(time, text)| (time, text.to_owned())),
+    );
+    one.store(&mixed, Way::HttpProtobuf).await;
+    two.store(&mixed, Way::HttpProtobuf).await;
     let lines = one.lines("mixed", before..now()).await.unwrap();
-    assert_eq!(lines, BTreeMap::from([("dated".to_owned(), 1), ("undated".to_owned(), 1)]));
+    assert_eq!(lines, BTreeMap::from([("dated".to_owned(), 2), ("undated".to_owned(), 1)]));
 }
 
 const PUSH: &str = "/loki/api/v1/push";
@@ -122,15 +89,28 @@ async fn pushed_lines_with_coarse_timestamps_are_repeats() {
     let second = now() / SECOND * SECOND - 10 * SECOND;
     let milli = second + 1_000_000;
     let nano = second + 1;
-    for (service, requests, expected) in [
-        ("single", Vec::from_iter((0..30).map(|number| vec![second + number / 10 * SECOND])), 30),
-        ("batched", vec![vec![second; 10]; 3], 30),
-        ("uneven", Vec::from([4, 15, 11].map(|lines| vec![second; lines])), 30),
-        ("milliseconds", vec![vec![milli]; 30], 30),
-        ("microseconds", vec![vec![second + 1000; 10]; 3], 30),
-        ("retried", vec![vec![nano, second]; 3], 2),
-        ("merged", vec![vec![milli], vec![milli, milli + 1_000_000]], 2),
-    ] {
+    for (service, requests, expected) in
+        [
+            ("single", Vec::from_iter((0..30).map(|number| vec![second + number / 10 * SECOND])), 30),
+            ("batched", vec![vec![second; 10]; 3], 30),
+            ("uneven", Vec::from([4, 15, 11].map(|lines| vec![second; lines])), 30),
+            ("milliseconds", vec![vec![milli]; 30], 30),
+            ("microseconds", vec![vec![second + 1000; 10]; 3], 30),
+            ("retried", vec![vec![nano, second]; 3], 2),
+            (
+                "burst",
+                Vec::from_iter((0..1000).step_by(100).map(|first| {
+                    Vec::from_iter((first..first + 100).map(|line| milli + line / 40 * 1_000_000))
+                })),
+                1000,
+            ),
+            (
+                "appended",
+                vec![vec![milli, milli + 1_000_000], vec![milli, milli + 1_000_000, milli + 1_000_000]],
+                3,
+            ),
+        ]
+    {
         for (number, times) in requests.iter().enumerate() {
             let front = cluster.front(1 + number % 2);
             let request = front
@@ -142,17 +122,6 @@ async fn pushed_lines_with_coarse_timestamps_are_repeats() {
         let lines = cluster.front(1).lines(service, second..now()).await.unwrap();
         assert_eq!(lines, BTreeMap::from([("failed".to_owned(), expected)]), "{service}");
     }
-}
-
-/// Longer than the shortest client timeout that fronts assume.
-const CLIENT_TIMEOUT: Duration = Duration::from_millis(3_300);
-
-/// Returns the front's count of identical log requests with a classification.
-async fn classified(front: &Front, label: &str) -> u64 {
-    let metrics =
-        front.http.get(format!("{}/metrics", front.query)).send().await.unwrap().text().await.unwrap();
-    let name = format!("oteld_receive_identical_requests_total{{classified_as=\"{label}\"}} ");
-    metrics.lines().find_map(|line| line.strip_prefix(&name)).expect("a sample per label").parse().unwrap()
 }
 
 /// Forwards a single connection to `address`. Holds back the server's bytes while `is_open` is false.
@@ -186,14 +155,10 @@ async fn grpc_retry_on_same_connection_counts_once() {
     let proxy = gated_proxy(front.otlp_grpc.strip_prefix("http://").unwrap(), is_open).await;
     let mut client = LogsServiceClient::connect(proxy).await.unwrap();
     gate.send_replace(false);
-    let stored = async {
-        until("the first attempt is stored", async || {
-            let lines = front.lines("timeout", time..time + 10).await?;
-            if lines == expected { Ok(()) } else { Err(format!("{lines:?}").into()) }
-        })
-        .await;
-        tokio::time::sleep(CLIENT_TIMEOUT).await;
-    };
+    let stored = until("the first attempt is stored", async || {
+        let lines = front.lines("timeout", time..time + 10).await?;
+        if lines == expected { Ok(()) } else { Err(format!("{lines:?}").into()) }
+    });
     tokio::select! {
         response = client.export(export.clone()) => panic!("the proxy let a response pass: {response:?}"),
         () = stored => {}
@@ -201,7 +166,6 @@ async fn grpc_retry_on_same_connection_counts_once() {
     gate.send_replace(true);
     client.export(export).await.unwrap();
     assert_eq!(front.lines("timeout", time..time + 10).await.unwrap(), expected);
-    assert_eq!(classified(front, "presumed_retry").await + classified(front, "retry").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -213,12 +177,10 @@ async fn identical_requests_without_timestamps_on_alternating_connections_are_al
     let connections = [(); 2].map(|()| Front { http: client(), ..front.clone() });
     let export = logs("heartbeat", [(0, "beat".to_owned())]);
     for number in 0..3 {
-        tokio::time::sleep(CLIENT_TIMEOUT * number.min(1)).await;
-        connections[number as usize % 2].store(&export, Way::HttpProtobuf).await;
+        connections[number % 2].store(&export, Way::HttpProtobuf).await;
     }
     let lines = front.lines("heartbeat", before..now()).await.unwrap();
     assert_eq!(lines, BTreeMap::from([("beat".to_owned(), 3)]));
-    assert!(classified(front, "presumed_request").await > 0, "the doubt is counted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -23,8 +23,6 @@ from check_otlp import Checks
 OUTAGE_SECONDS = 30
 BACKLOG_LINES = 150_000
 KILLS = 12
-# A front takes a connection that closes within 3 s as evidence that the response arrived (docs/protocol.md, F4).
-IN_DOUBT_SECONDS = 4
 SAMPLED_TRACES = 10_000
 
 checks = Checks()
@@ -100,7 +98,6 @@ class Stack:
         has_grown = lambda counts: all(counts.get(kind, 0) > before[kind] for kind in kinds)
         wait_until("unacknowledged requests are stored", lambda: has_grown(stored(self.queries)))
         self.wait_until_queued()
-        time.sleep(IN_DOUBT_SECONDS)
 
 
 def check_collector(cluster):

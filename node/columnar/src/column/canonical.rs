@@ -430,6 +430,9 @@ pub(crate) fn put_resource(out: &mut Vec<u8>, resource: &Resource) {
     put_attributes(out, &resource.attributes);
     out.extend(resource.dropped_attributes_count.to_be_bytes());
     put_bytes(out, resource.schema_url.as_bytes());
+    if !resource.entity_refs.is_empty() {
+        put_attributes(out, &resource.entity_refs);
+    }
 }
 
 pub(crate) fn put_scope(out: &mut Vec<u8>, scope: &Scope) {

@@ -19,6 +19,8 @@ mod resource {
     pub(super) const DROPPED_ATTRIBUTES: Column = Column::first(1);
     pub(super) const SCHEMA_URL: Column = Column::first(2);
     pub(super) const ATTRIBUTES: Column = Column::first(3);
+    /// Omitted if no resource has any.
+    pub(super) const ENTITY_REFS: Column = Column::added(4);
 }
 
 /// Appends a table of resources.
@@ -34,6 +36,11 @@ pub fn encode_resources(out: &mut Vec<u8>, effort: Effort, resources: &[&Resourc
         table.column(resource::ATTRIBUTES, |out, effort| {
             attributes::encode(out, effort, resources.iter().map(|resource| &resource.attributes));
         });
+        if resources.iter().any(|resource| !resource.entity_refs.is_empty()) {
+            table.column(resource::ENTITY_REFS, |out, effort| {
+                attributes::encode(out, effort, resources.iter().map(|resource| &resource.entity_refs));
+            });
+        }
     });
 }
 
@@ -43,12 +50,14 @@ pub fn decode_resources(reader: &mut Reader<'_>, count: usize) -> Result<Vec<Arc
     let mut table = Table::open(reader)?;
     let mut dropped = table.read(resource::DROPPED_ATTRIBUTES, selection, integers::decode_as)?.into_iter();
     let mut schema_urls = table.read(resource::SCHEMA_URL, selection, bytes::decode_strings)?.into_iter();
+    let mut entity_refs = table.read(resource::ENTITY_REFS, selection, attributes::decode)?.into_iter();
     let mut attributes = table.read(resource::ATTRIBUTES, selection, attributes::decode)?.into_iter();
     collect(table.invalid(), selection.len(), || {
         Some(Arc::new(Resource {
             attributes: attributes.next()?,
             dropped_attributes_count: dropped.next()?,
             schema_url: schema_urls.next()?,
+            entity_refs: entity_refs.next()?,
         }))
     })
 }

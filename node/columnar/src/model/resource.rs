@@ -13,7 +13,18 @@ pub struct Resource {
     pub attributes: Attributes,
     pub dropped_attributes_count: u32,
     pub schema_url: Arc<str>,
+    /// OTLP's `EntityRef`s, by their type. Each is a map with the keys [`ENTITY_SCHEMA_URL`], [`ENTITY_ID_KEYS`] and
+    /// [`ENTITY_DESCRIPTION_KEYS`]. Like the schema URL, they do not identify a series or stream.
+    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
+    pub entity_refs: Attributes,
 }
+
+/// The key of an entity's schema URL, a string.
+pub const ENTITY_SCHEMA_URL: &str = "schema_url";
+/// The key of the names of the attributes that identify an entity, an array of strings.
+pub const ENTITY_ID_KEYS: &str = "id_keys";
+/// The key of the names of the attributes that describe an entity, an array of strings.
+pub const ENTITY_DESCRIPTION_KEYS: &str = "description_keys";
 
 /// The resource attribute that names a service (OpenTelemetry semantic conventions).
 pub const SERVICE_NAME: &str = "service.name";

@@ -19,9 +19,9 @@ pub struct MetricRow<S = Arc<Series>> {
     pub point: Point,
 }
 
-/// A log record and its stream. The deduplication key is (request id, ordinal in the request), so identical
-/// records from different requests are distinct rows. Loki push uses [`RequestId::of_content`] instead, and the
-/// ordinal among the equal entries of the request.
+/// A log record and its stream. The deduplication key is (request id, ordinal in the request). A record that can be
+/// recognized in other requests has [`RequestId::of_content`] instead, and its ordinal among the records of the request
+/// that share that id (PROTOCOL, F4).
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogRow {
     pub stream: Arc<Stream>,

@@ -156,6 +156,7 @@ fn resource(random: &Random) -> Resource {
         attributes: attributes(random, 0),
         dropped_attributes_count: small(random) as u32,
         schema_url: word(random),
+        entity_refs: Attributes::default(),
     }
 }
 

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::value::Attributes;
 
+/// The attribute that holds OTLP's `Span.type`, as in other formats without that field (OTEP 5233).
+pub const SPAN_TYPE: &str = "otel.span.type";
+
 /// OTLP's `Span`. `parent_span_id` is all zeros for a root span.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Span {

@@ -35,7 +35,8 @@ pub fn share<T: ?Sized>(shared: &Arc<T>, heap_bytes: usize) -> usize {
 }
 
 pub(crate) fn share_of_resource(resource: &Arc<Resource>) -> usize {
-    share(resource, share(&resource.schema_url, 0) + share_of_attributes(&resource.attributes))
+    let lists = share_of_attributes(&resource.attributes) + share_of_attributes(&resource.entity_refs);
+    share(resource, share(&resource.schema_url, 0) + lists)
 }
 
 pub(crate) fn share_of_scope(scope: &Arc<Scope>) -> usize {

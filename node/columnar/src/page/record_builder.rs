@@ -6,6 +6,7 @@ use super::chunk_table::RowWriter;
 use super::record_chunk::RecordChunk;
 use super::records::Records;
 use crate::attributes::{AttributeCell, AttributeInterner};
+use crate::column::canonical::{put_bytes, put_scalar};
 use crate::column::{Cell, FormatError, Scalar, ValueHeap, values};
 use crate::model::{AnyValue, LogRecord, RequestId, Signal, Stream};
 
@@ -187,6 +188,26 @@ impl RecordBuilder {
             trace_id: record.trace_id,
             span_id: record.span_id,
             arrival_unix_nano: record.arrival_unix_nano,
+        }
+    }
+
+    /// Appends the canonical bytes of all fields of a log record that its sender chose. Record ids are hashes of them, so
+    /// they must never change.
+    pub fn put_log(&self, out: &mut Vec<u8>, record: &LogCells) {
+        out.extend(record.time_unix_nano.to_le_bytes());
+        out.extend(record.observed_time_unix_nano.to_le_bytes());
+        out.push(record.severity_number);
+        out.extend(record.dropped_attributes_count.to_le_bytes());
+        out.extend(record.flags.to_le_bytes());
+        out.extend(record.trace_id);
+        out.extend(record.span_id);
+        put_bytes(out, self.text(record.severity_text).as_bytes());
+        put_bytes(out, self.text(record.event_name).as_bytes());
+        put_scalar(out, self.value(record.body));
+        for attribute in &record.attributes {
+            let (key, value) = self.attribute(*attribute);
+            put_bytes(out, key.as_bytes());
+            put_scalar(out, self.value(value));
         }
     }
 

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_columnar::model::identity::{ResourceIds, ScopeIds};
+use oteld_columnar::model::resource::{ENTITY_DESCRIPTION_KEYS, ENTITY_ID_KEYS, ENTITY_SCHEMA_URL};
 use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
 
+use super::malformed::otlp_items;
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};
 
@@ -14,11 +16,11 @@ use super::{ARC_BYTES, DecodeError, Decoder, SERVICE_ATTRIBUTE, unknown};
 pub(super) fn read_key_value<'m>(
     mut reader: Reader<'m>,
     mut merge_value: impl FnMut(Reader<'m>) -> Result<(), DecodeError>,
-) -> Result<&'m str, DecodeError> {
-    let mut name = "";
+) -> Result<&'m [u8], DecodeError> {
+    let mut name: &[u8] = &[];
     while let Some(key) = reader.key()? {
         match key.number {
-            1 => name = reader.string(key)?,
+            1 => name = reader.bytes(key)?,
             2 => merge_value(reader.message(key)?)?,
             3 => {
                 reader.int32(key)?;
@@ -38,7 +40,7 @@ impl<'a> Decoder<'a> {
     ) -> Result<(), DecodeError> {
         while let Some(key) = reader.key()? {
             match key.number {
-                1 => *value = AnyValue::String(self.string(reader.string(key)?)?),
+                1 => *value = AnyValue::String(self.read_string(&mut reader, key)?),
                 2 => *value = AnyValue::Bool(reader.bool(key)?),
                 3 => *value = AnyValue::Int(reader.varint(key)? as i64),
                 4 => *value = AnyValue::Double(reader.double(key)?),
@@ -114,7 +116,8 @@ impl<'a> Decoder<'a> {
     fn entry(&mut self, reader: Reader<'_>) -> Result<(Arc<str>, AnyValue), DecodeError> {
         let mut value = AnyValue::Empty;
         let name = read_key_value(reader, |message| self.any_value(&mut value, message))?;
-        Ok((self.string(name)?, value))
+        let name = self.utf8(name)?;
+        Ok((self.string(&name)?, value))
     }
 
     /// Decodes a protobuf `Resource` message and merges it into `resource`.
@@ -127,19 +130,50 @@ impl<'a> Decoder<'a> {
             match key.number {
                 1 => self.key_value(&mut resource.attributes, reader.message(key)?)?,
                 2 => resource.dropped_attributes_count = reader.uint32(key)?,
-                3 => check_entity_ref(reader.message(key)?)?,
+                3 => {
+                    let entity = self.entity_ref(reader.message(key)?)?;
+                    if self.keeps_entity_refs {
+                        self.push(&mut resource.entity_refs.0, entity)?;
+                    }
+                }
                 _ => reader.skip(key)?,
             }
         }
         Ok(())
     }
 
+    /// Decodes an `EntityRef` into an element of [`Resource::entity_refs`].
+    fn entity_ref(&mut self, mut reader: Reader<'_>) -> Result<(Arc<str>, AnyValue), DecodeError> {
+        let mut schema_url = self.empty_string.clone();
+        let mut entity_type = self.empty_string.clone();
+        let mut id_keys = Vec::new();
+        let mut description_keys = Vec::new();
+        while let Some(key) = reader.key()? {
+            match key.number {
+                1 => schema_url = self.read_masked(&mut reader, key)?,
+                2 => entity_type = self.read_masked(&mut reader, key)?,
+                3 | 4 => {
+                    let name = AnyValue::String(self.read_string(&mut reader, key)?);
+                    self.push(if key.number == 3 { &mut id_keys } else { &mut description_keys }, name)?;
+                }
+                _ => reader.skip(key)?,
+            }
+        }
+        let fields = [
+            (self.string(ENTITY_SCHEMA_URL)?, AnyValue::String(schema_url)),
+            (self.string(ENTITY_ID_KEYS)?, AnyValue::Array(id_keys)),
+            (self.string(ENTITY_DESCRIPTION_KEYS)?, AnyValue::Array(description_keys)),
+        ];
+        self.ticket.charge(size_of_val(&fields))?;
+        Ok((entity_type, AnyValue::KeyValues(Attributes(fields.into()))))
+    }
+
     /// Merges an `InstrumentationScope` into `scope`.
     pub(super) fn scope(&mut self, scope: &mut Scope, mut reader: Reader<'_>) -> Result<(), DecodeError> {
         while let Some(key) = reader.key()? {
             match key.number {
-                1 => scope.name = self.masked(reader.string(key)?)?,
-                2 => scope.version = self.masked(reader.string(key)?)?,
+                1 => scope.name = self.read_masked(&mut reader, key)?,
+                2 => scope.version = self.read_masked(&mut reader, key)?,
                 3 => self.key_value(&mut scope.attributes, reader.message(key)?)?,
                 4 => scope.dropped_attributes_count = reader.uint32(key)?,
                 _ => reader.skip(key)?,
@@ -154,9 +188,37 @@ impl<'a> Decoder<'a> {
     pub(super) fn resource_group<'m>(
         &mut self,
         signal: Signal,
-        mut reader: Reader<'m>,
+        message: Reader<'m>,
         mut items: impl FnMut(&mut Self, &Origin, Vec<Reader<'m>>) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
+        let path = otlp_items(signal);
+        let group = self.resource_and_scopes(message);
+        let Some((mut resource, scopes)) = self.isolate(group, message, path)? else {
+            self.rejects.set_service(None);
+            return Ok(());
+        };
+        // The `job` label of a series must stay the same as in Prometheus.
+        if signal != Signal::Metrics {
+            self.ensure_service(&mut resource.attributes)?;
+        }
+        let ids = ResourceIds::new(self.tenant, &resource);
+        let resource = Arc::new(resource);
+        for message in scopes {
+            let group = self.scope_group(message);
+            let Some((scope, readers)) = self.isolate(group, message, &path[1..])? else { continue };
+            let origin =
+                Origin { ids: ids.scope(&scope), resource: resource.clone(), scope: Arc::new(scope) };
+            items(self, &origin, readers)?;
+        }
+        self.rejects.set_service(resource.attributes.get_str(SERVICE_ATTRIBUTE));
+        Ok(())
+    }
+
+    /// Decodes the resource of a `ResourceMetrics`, `ResourceLogs` or `ResourceSpans`, and returns its scopes undecoded.
+    fn resource_and_scopes<'m>(
+        &mut self,
+        mut reader: Reader<'m>,
+    ) -> Result<(Resource, Vec<Reader<'m>>), DecodeError> {
         self.reject_if_unknown(&unknown::RESOURCE_GROUP, reader)?;
         let mut resource = Resource::default();
         let mut scopes = Vec::new();
@@ -164,24 +226,11 @@ impl<'a> Decoder<'a> {
             match key.number {
                 1 => self.resource(&mut resource, reader.message(key)?)?,
                 2 => self.push(&mut scopes, reader.message(key)?)?,
-                3 => resource.schema_url = self.masked(reader.string(key)?)?,
+                3 => resource.schema_url = self.read_masked(&mut reader, key)?,
                 _ => reader.skip(key)?,
             }
         }
-        // The `job` label of a series must stay the same as in Prometheus.
-        if signal != Signal::Metrics {
-            self.ensure_service(&mut resource.attributes)?;
-        }
-        let ids = ResourceIds::new(self.tenant, &resource);
-        let resource = Arc::new(resource);
-        for reader in scopes {
-            let (scope, readers) = self.scope_group(reader)?;
-            let origin =
-                Origin { ids: ids.scope(&scope), resource: resource.clone(), scope: Arc::new(scope) };
-            items(self, &origin, readers)?;
-        }
-        self.rejects.set_service(resource.attributes.get_str(SERVICE_ATTRIBUTE));
-        Ok(())
+        Ok((resource, scopes))
     }
 
     /// Decodes the scope of a `ScopeMetrics`, `ScopeLogs` or `ScopeSpans`, and returns its items undecoded.
@@ -193,7 +242,7 @@ impl<'a> Decoder<'a> {
             match key.number {
                 1 => self.scope(&mut scope, reader.message(key)?)?,
                 2 => self.push(&mut items, reader.message(key)?)?,
-                3 => scope.schema_url = self.masked(reader.string(key)?)?,
+                3 => scope.schema_url = self.read_masked(&mut reader, key)?,
                 _ => reader.skip(key)?,
             }
         }
@@ -215,19 +264,6 @@ impl Origin {
         let scope = self.scope.clone();
         Arc::new(Stream { id: self.ids.stream(), resource, scope })
     }
-}
-
-/// Validates an `EntityRef`. It is not stored, but a malformed one must still fail the request.
-fn check_entity_ref(mut reader: Reader<'_>) -> Result<(), DecodeError> {
-    while let Some(key) = reader.key()? {
-        match key.number {
-            1..=4 => {
-                reader.string(key)?;
-            }
-            _ => reader.skip(key)?,
-        }
-    }
-    Ok(())
 }
 
 /// Parses a trace or span id of `N` bytes. Empty input yields all zeros (absent); any other length yields

@@ -76,6 +76,17 @@ impl Decoder<'_> {
         Ok(builder.add_text(&text))
     }
 
+    /// Same as [`Decoder::add_text`], for the bytes of a string field.
+    #[inline]
+    pub(super) fn add_utf8(
+        &mut self,
+        builder: &mut RecordBuilder,
+        bytes: &[u8],
+    ) -> Result<TextCell, DecodeError> {
+        let text = self.utf8(bytes)?;
+        self.add_text(builder, &text)
+    }
+
     /// Merges an `AnyValue` into `value`.
     #[inline]
     pub(super) fn merge_value<'m>(
@@ -147,6 +158,18 @@ impl Decoder<'_> {
     ) -> Result<Option<AttributeCell>, DecodeError> {
         let mut value = WireValue::default();
         let name = read_key_value(reader, |message| self.merge_value(&mut value, message))?;
+        let name = self.utf8(name)?;
+        self.add_redacted_attribute(builder, &name, value)
+    }
+
+    /// Copies an attribute after redaction, unless a rule drops it.
+    #[inline]
+    pub(super) fn add_redacted_attribute(
+        &mut self,
+        builder: &mut RecordBuilder,
+        name: &str,
+        mut value: WireValue<'_>,
+    ) -> Result<Option<AttributeCell>, DecodeError> {
         if self.redactor.is_some() {
             let mut owned = value.into_owned();
             if !self.redact_attribute(&[name], &mut owned)? {
@@ -194,12 +217,16 @@ impl Decoder<'_> {
     }
 }
 
-/// Same as [`Decoder::any_value`] for a value that can be borrowed. Returns `None` at the first field with another type.
+/// Same as [`Decoder::any_value`] for a value that can be borrowed. Returns `None` at the first field with another type
+/// or with invalid UTF-8.
 #[inline]
 fn merge_scalar<'m>(mut value: Scalar<'m>, mut reader: Reader<'m>) -> Result<Option<Scalar<'m>>, WireError> {
     while let Some(key) = reader.key()? {
         value = match key.number {
-            1 => Scalar::Text(reader.string(key)?),
+            1 => match std::str::from_utf8(reader.bytes(key)?) {
+                Ok(text) => Scalar::Text(text),
+                Err(_) => return Ok(None),
+            },
             2 => Scalar::Bool(reader.bool(key)?),
             3 => Scalar::Int(reader.varint(key)? as i64),
             4 => Scalar::Double(reader.double(key)?),

@@ -10,18 +10,23 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
 use super::columns::{Columns, ROW_BYTES, WireValue};
+use super::malformed::ITEM;
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder, unknown};
+use crate::identity::{FINGERPRINT_BYTES, Fingerprint, Notes};
 
 /// The attribute by which a sender declares that equal records are copies (OpenTelemetry semantic conventions).
 const UID_ATTRIBUTE: &str = "log.record.uid";
 
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
-/// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request (`docs/design/ingest.md`).
+/// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Records, DecodeError> {
     let mut columns = decoder.columns(Signal::Logs, reader.remaining().len())?;
     let mut record = LogCells::default();
+    let mut fingerprints = Vec::new();
+    let mut fields = Vec::new();
+    let mut block = 0;
     let mut ordinal = 0;
     while let Some(key) = reader.key()? {
         if key.number != 1 {
@@ -34,18 +39,30 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                 ordinal = 0;
             }
             for item in items {
-                decoder.log_record(&mut columns, &mut record, item)?;
-                let builder = &mut columns.builder;
-                if builder.value(record.body) != Scalar::EMPTY || !decoder.reject_unknown_record(item)? {
-                    decoder.identify(builder, stream.id, &mut record, ordinal);
-                    decoder.ticket.charge(ROW_BYTES)?;
+                let decoded = decoder.log_record(&mut columns, &mut record, item);
+                if decoder.isolate(decoded, item, ITEM)? == Some(true) {
+                    decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
+                    let builder = &mut columns.builder;
+                    fields.clear();
+                    builder.put_log(&mut fields, &record);
+                    let times_unix_nano = [record.time_unix_nano, record.observed_time_unix_nano];
+                    let fingerprint = Fingerprint {
+                        block,
+                        hash: xxh3_64_with_seed(&fields, stream.id.0 as u64),
+                        times_unix_nano,
+                        has_uid: times_unix_nano != [0; 2] && has_uid(builder, &record),
+                    };
+                    decoder.identify(builder, stream.id, &mut record, &fingerprint, ordinal);
                     builder.push_log(&stream, &record);
+                    fingerprints.push(fingerprint);
                 }
                 ordinal += 1;
             }
             Ok(())
         })?;
+        block += 1;
     }
+    decoder.notes = Notes::Records(fingerprints);
     columns.finish()
 }
 
@@ -75,7 +92,14 @@ fn has_precise_observed_time(record: &LogCells) -> bool {
 
 impl Decoder<'_> {
     /// Sets the deduplication key of the record at `ordinal` in the request, and the times that come from its arrival.
-    fn identify(&mut self, builder: &RecordBuilder, stream: StreamId, record: &mut LogCells, ordinal: u32) {
+    fn identify(
+        &mut self,
+        builder: &RecordBuilder,
+        stream: StreamId,
+        record: &mut LogCells,
+        fingerprint: &Fingerprint,
+        ordinal: u32,
+    ) {
         record.request = self.occurrence.id;
         record.ordinal = ordinal;
         if record.time_unix_nano == 0 && record.observed_time_unix_nano == 0 {
@@ -85,12 +109,13 @@ impl Decoder<'_> {
             self.uses_arrival_time = true;
             return;
         }
-        if has_uid(builder, record) {
+        if fingerprint.has_uid {
             record.request = content_id(stream, builder.materialize_log(record));
             record.ordinal = 0;
         }
         if !has_precise_observed_time(record) {
-            record.arrival_unix_nano = self.occurrence.arrived_unix_nano;
+            // Each block can get its own id, so the arrival time must keep their order.
+            record.arrival_unix_nano = self.occurrence.arrived_unix_nano + fingerprint.block;
         }
     }
 
@@ -112,13 +137,14 @@ impl Decoder<'_> {
         Ok(false)
     }
 
-    /// Replaces `record`, whose list of attributes is reused.
+    /// Replaces `record`, whose list of attributes is reused. Returns false if the record was rejected.
     fn log_record<'m>(
         &mut self,
         columns: &mut Columns<'m>,
         record: &mut LogCells,
-        mut reader: Reader<'m>,
-    ) -> Result<(), DecodeError> {
+        message: Reader<'m>,
+    ) -> Result<bool, DecodeError> {
+        let mut reader = message;
         record.attributes.clear();
         *record = LogCells { attributes: std::mem::take(&mut record.attributes), ..LogCells::default() };
         let mut body = WireValue::default();
@@ -129,7 +155,7 @@ impl Decoder<'_> {
             match key.number {
                 1 => record.time_unix_nano = reader.fixed64(key)?,
                 2 => severity = reader.int32(key)?,
-                3 => record.severity_text = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                3 => record.severity_text = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 5 => self.merge_value(&mut body, reader.message(key)?)?,
                 6 => self.add_key_value(columns, &mut record.attributes, reader.message(key)?)?,
                 7 => record.dropped_attributes_count = reader.uint32(key)?,
@@ -137,7 +163,7 @@ impl Decoder<'_> {
                 9 => trace_id = id(reader.bytes(key)?),
                 10 => span_id = id(reader.bytes(key)?),
                 11 => record.observed_time_unix_nano = reader.fixed64(key)?,
-                12 => record.event_name = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                12 => record.event_name = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 _ => reader.skip(key)?,
             }
         }
@@ -156,7 +182,7 @@ impl Decoder<'_> {
                 self.rejects.add(reason, 0, columns.builder.text(record.event_name));
             }
         }
-        Ok(())
+        Ok(columns.builder.value(record.body) != Scalar::EMPTY || !self.reject_unknown_record(message)?)
     }
 }
 

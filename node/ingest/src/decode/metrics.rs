@@ -1,104 +1,56 @@
 //! Metrics (opentelemetry/proto/metrics/v1).
 
-use std::collections::HashMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_columnar::batch::{CacheMiss, SeriesRef};
 use oteld_columnar::column::canonical::origin_bytes;
 use oteld_columnar::model::identity::{SeriesIds, kind_code};
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
-use oteld_columnar::model::{
-    Attributes, Metric, MetricKind, MetricRow, Point, PointValue, Series, Signal, Temporality,
-};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use oteld_columnar::model::{Attributes, Metric, MetricKind, MetricRow, Series, Signal, Temporality};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::attributes::Origin;
+use super::malformed::{ITEM, otlp_items};
 use super::points::{DecodedPoint, PointType};
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, unknown};
+use crate::identity::{DELTA_BYTES, Notes, PointBlock};
 
 type MetricRows = Vec<MetricRow<SeriesRef>>;
-
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
-
-/// The number of nanoseconds that [`distinct_time`] chooses from. The rest of the millisecond is for [`DeltaTimes`].
-const DELTA_OFFSETS: u64 = 900_000;
 
 /// Reads an `ExportMetricsServiceRequest`.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<MetricRows, DecodeError> {
     let mut rows = Vec::new();
-    let mut deltas = Vec::new();
+    let mut blocks = Vec::new();
     while let Some(key) = reader.key()? {
         if key.number != 1 {
             reader.skip(key)?;
             continue;
         }
+        let block_start = rows.len();
+        let mut deltas = Vec::new();
         decoder.resource_group(Signal::Metrics, reader.message(key)?, |decoder, origin, items| {
             let origin_hash = xxh3_128(&origin_bytes(&origin.resource, &origin.scope));
             // Imported statistics keep their times, or they would add to those that a front computes from the same spans.
             let moves_deltas = *origin.scope.name != *STATISTICS_SCOPE;
             for item in items {
                 let first = rows.len();
-                let temporality = decoder.metric(&mut rows, origin, origin_hash, item)?;
-                if temporality == Temporality::Delta && moves_deltas {
+                let decoded = decoder.metric(&mut rows, origin, origin_hash, item);
+                let temporality = decoder.isolate(decoded, item, &otlp_items(Signal::Metrics)[2..])?;
+                if temporality == Some(Temporality::Delta) && moves_deltas {
+                    decoder.ticket.charge((rows.len() - first) * DELTA_BYTES)?;
                     decoder.push(&mut deltas, first..rows.len())?;
                 }
             }
             Ok(())
         })?;
+        if !deltas.is_empty() {
+            decoder.push(&mut blocks, PointBlock { rows: block_start..rows.len(), deltas })?;
+        }
     }
-    let points: usize = deltas.iter().map(Range::len).sum();
-    decoder.ticket.charge(2 * points * size_of::<((u64, u64), u64)>())?;
-    let mut times = DeltaTimes(HashMap::with_capacity(points));
-    for row in deltas.into_iter().flatten() {
-        let MetricRow { series, point } = &mut rows[row];
-        point.time_unix_nano = times.take(series.short_id(), distinct_time(point));
-    }
+    decoder.notes = Notes::Points(blocks);
     Ok(rows)
-}
-
-/// Moves a delta point at a whole second to a nanosecond of the same millisecond that depends on its content.
-///
-/// Senders that align their steps produce equal times in separate requests. A store then keeps the points that differ, but
-/// still takes equal ones for retries, however they are batched.
-fn distinct_time(point: &Point) -> u64 {
-    if !point.time_unix_nano.is_multiple_of(NANOS_PER_SECOND) {
-        return point.time_unix_nano;
-    }
-    let (count, sum) = match &point.value {
-        PointValue::Int(value) => (*value as u64, None),
-        PointValue::Double(value) => (0, Some(*value)),
-        PointValue::Histogram(histogram) => (histogram.count, histogram.sum),
-        PointValue::ExponentialHistogram(histogram) => (histogram.count, histogram.sum),
-        _ => return point.time_unix_nano,
-    };
-    let content = [point.start_time_unix_nano, count, sum.map_or(0, f64::to_bits)].map(u64::to_le_bytes);
-    point.time_unix_nano + xxh3_64(content.as_flattened()) % DELTA_OFFSETS
-}
-
-/// The times that the delta points of a request occupy, by series. Each maps to a later time before which none is free.
-///
-/// A store keeps one point per series and time, but the deltas of one request are never retries of each other. They get
-/// consecutive nanoseconds, and PromQL adds up those of one millisecond. A retry of the request gets the same times.
-#[derive(Default)]
-struct DeltaTimes(HashMap<(u64, u64), u64>);
-
-impl DeltaTimes {
-    /// Occupies the first free time from `time_unix_nano` on, and returns it.
-    fn take(&mut self, series: u64, mut time_unix_nano: u64) -> u64 {
-        let mut free = time_unix_nano;
-        while let Some(later) = self.0.get(&(series, free)).filter(|later| **later > free) {
-            free = *later;
-        }
-        // Shorten the chain, so that a crowded time takes few steps.
-        while time_unix_nano < free {
-            time_unix_nano = self.0.insert((series, time_unix_nano), free).unwrap_or(free);
-        }
-        self.0.insert((series, free), free.saturating_add(1));
-        free
-    }
 }
 
 /// A `Metric` message. Its descriptor is decoded only if a series is not cached or a point is rejected.
@@ -108,7 +60,7 @@ struct LazyMetric<'a> {
     kind: MetricKind,
     /// A hash of the resource, the scope and the descriptor.
     hash: u128,
-    decoded: Option<(Arc<Metric>, SeriesIds)>,
+    decoded: Option<Result<(Arc<Metric>, SeriesIds), DecodeError>>,
 }
 
 /// The `data` oneof of a metric. Its points stay undecoded until the metric's final kind is known.
@@ -178,7 +130,7 @@ impl Decoder<'_> {
         let temporality = data.as_ref().map_or(Temporality::Unspecified, |data| data.temporality);
         let decoded = match data {
             Some(data) if !data.points.is_empty() => self.points(rows, &mut metric, data),
-            // A malformed descriptor must still fail the request.
+            // A malformed descriptor is reported even without points.
             Some(_) => self.descriptor(&mut metric).map(drop),
             None if self.reject_if_unknown(&unknown::METRIC, message)? => {
                 self.descriptor(&mut metric).map(drop)
@@ -199,26 +151,31 @@ impl Decoder<'_> {
         &mut self,
         lazy: &'m mut LazyMetric<'_>,
     ) -> Result<&'m (Arc<Metric>, SeriesIds), DecodeError> {
-        if lazy.decoded.is_none() {
-            let mut reader = lazy.message;
-            let empty = self.empty_string.clone();
-            let name = empty.clone();
-            let unit = empty.clone();
-            let metadata = Attributes::default();
-            let mut metric = Metric { name, unit, description: empty, kind: lazy.kind, metadata };
-            while let Some(key) = reader.key()? {
-                match key.number {
-                    1 => metric.name = self.string(reader.string(key)?)?,
-                    2 => metric.description = self.masked(reader.string(key)?)?,
-                    3 => metric.unit = self.string(reader.string(key)?)?,
-                    12 => self.key_value(&mut metric.metadata, reader.message(key)?)?,
-                    _ => reader.skip(key)?,
-                }
+        let LazyMetric { origin, message, kind, decoded, .. } = lazy;
+        // An error is kept too, or each point would decode a malformed descriptor again.
+        let decoded = decoded.get_or_insert_with(|| {
+            let metric = self.decode_descriptor(*message, *kind)?;
+            let ids = origin.ids.metric(&metric);
+            Ok((Arc::new(metric), ids))
+        });
+        decoded.as_ref().map_err(DecodeError::clone)
+    }
+
+    fn decode_descriptor(&mut self, mut reader: Reader<'_>, kind: MetricKind) -> Result<Metric, DecodeError> {
+        let empty = self.empty_string.clone();
+        let name = empty.clone();
+        let unit = empty.clone();
+        let mut metric = Metric { name, unit, description: empty, kind, metadata: Attributes::default() };
+        while let Some(key) = reader.key()? {
+            match key.number {
+                1 => metric.name = self.read_string(&mut reader, key)?,
+                2 => metric.description = self.read_masked(&mut reader, key)?,
+                3 => metric.unit = self.read_string(&mut reader, key)?,
+                12 => self.key_value(&mut metric.metadata, reader.message(key)?)?,
+                _ => reader.skip(key)?,
             }
-            let ids = lazy.origin.ids.metric(&metric);
-            lazy.decoded = Some((Arc::new(metric), ids));
         }
-        Ok(lazy.decoded.as_ref().expect("decoded above"))
+        Ok(metric)
     }
 
     fn reject(
@@ -251,7 +208,7 @@ impl Decoder<'_> {
     }
 
     /// Validates data points that are being discarded. If a metric sets its `data` oneof twice, the last
-    /// value wins, but malformed bytes in the earlier one must still fail the request.
+    /// value wins, but malformed bytes in the earlier one are still reported.
     fn check_points(&mut self, replaced: Option<Data<'_>>) -> Result<(), DecodeError> {
         let Some(data) = replaced else { return Ok(()) };
         let point_type = data.point_type();
@@ -268,37 +225,46 @@ impl Decoder<'_> {
         data: Data<'_>,
     ) -> Result<(), DecodeError> {
         let point_type = data.point_type();
-        let mut last: Option<(CacheMiss, Arc<Series>)> = None;
+        let mut last = None;
         for reader in data.points {
-            self.series_key.clear();
-            self.series_key.push(&lazy.hash.to_le_bytes());
-            let DecodedPoint { point, reject } = self.point(point_type, reader)?;
-            let miss = match self.series.find(self.series_key.bytes()) {
-                Ok(series) if reject.is_none() => {
-                    self.push(rows, MetricRow { series, point })?;
-                    continue;
-                }
-                found => found.err(),
-            };
-            let attributes = self.point_attributes(point_type, reader)?;
-            let origin = lazy.origin;
-            let (metric, ids) = self.descriptor(lazy)?;
-            let Some(miss) = miss.filter(|_| reject.is_none() && !metric.name.is_empty()) else {
-                self.reject(lazy, reject.unwrap_or(Reason::MetricName), 1)?;
-                continue;
-            };
-            last.take_if(|(last, _)| !last.is_same_series(miss));
-            self.ticket
-                .charge(ARC_BYTES + if last.is_none() { size_of::<Series>() + ARC_BYTES } else { 0 })?;
-            let (_, series) = last.get_or_insert_with(|| {
-                let id = ids.id(&attributes);
-                let resource = origin.resource.clone();
-                let scope = origin.scope.clone();
-                (miss, Arc::new(Series { id, resource, scope, metric: metric.clone(), attributes }))
-            });
-            self.push(rows, MetricRow { series: SeriesRef::decoded(series.clone(), miss), point })?;
+            let decoded = self.add_point(rows, lazy, point_type, reader, &mut last);
+            self.isolate(decoded, reader, ITEM)?;
         }
         Ok(())
+    }
+
+    /// Appends a point to `rows`, or rejects it. `last` is the last series of the metric that was not cached.
+    #[inline]
+    fn add_point(
+        &mut self,
+        rows: &mut MetricRows,
+        lazy: &mut LazyMetric<'_>,
+        point_type: PointType,
+        reader: Reader<'_>,
+        last: &mut Option<(CacheMiss, Arc<Series>)>,
+    ) -> Result<(), DecodeError> {
+        self.series_key.clear();
+        self.series_key.push(&lazy.hash.to_le_bytes());
+        let DecodedPoint { point, reject } = self.point(point_type, reader)?;
+        let miss = match self.series.find(self.series_key.bytes()) {
+            Ok(series) if reject.is_none() => return self.push(rows, MetricRow { series, point }),
+            found => found.err(),
+        };
+        let attributes = self.point_attributes(point_type, reader)?;
+        let origin = lazy.origin;
+        let (metric, ids) = self.descriptor(lazy)?;
+        let Some(miss) = miss.filter(|_| reject.is_none() && !metric.name.is_empty()) else {
+            return self.reject(lazy, reject.unwrap_or(Reason::MetricName), 1);
+        };
+        last.take_if(|(last, _)| !last.is_same_series(miss));
+        self.ticket.charge(ARC_BYTES + if last.is_none() { size_of::<Series>() + ARC_BYTES } else { 0 })?;
+        let (_, series) = last.get_or_insert_with(|| {
+            let id = ids.id(&attributes);
+            let resource = origin.resource.clone();
+            let scope = origin.scope.clone();
+            (miss, Arc::new(Series { id, resource, scope, metric: metric.clone(), attributes }))
+        });
+        self.push(rows, MetricRow { series: SeriesRef::decoded(series.clone(), miss), point })
     }
 }
 
@@ -307,43 +273,5 @@ fn temporality(number: i32) -> Temporality {
         1 => Temporality::Delta,
         2 => Temporality::Cumulative,
         _ => Temporality::Unspecified,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn each_delta_gets_the_next_free_time_of_its_series() {
-        // Every sequence of five points, with two series and four times.
-        for sequence in 0..1_u64 << 15 {
-            let mut times = DeltaTimes::default();
-            let mut taken = BTreeSet::new();
-            for point in (0..5).map(|index| sequence >> (3 * index)) {
-                let series = point & 1;
-                let time = point >> 1 & 3;
-                let expected = (time..time + 5).find(|time| taken.insert((series, *time)));
-                assert_eq!(Some(times.take(series, time)), expected);
-            }
-        }
-    }
-
-    /// A delta that is resent across an upgrade must keep its time, or it counts twice.
-    #[test]
-    fn the_offsets_of_deltas_are_pinned() {
-        let offset = |value| {
-            let point = Point {
-                time_unix_nano: NANOS_PER_SECOND,
-                start_time_unix_nano: 1,
-                flags: 0,
-                value,
-                exemplars: Vec::new(),
-            };
-            distinct_time(&point) - NANOS_PER_SECOND
-        };
-        assert_eq!([PointValue::Int(2), PointValue::Double(0.5)].map(offset), [611_565, 298_276]);
     }
 }

@@ -2,8 +2,8 @@
 //! columns. JSON is transcoded to protobuf first. The labels of a series are decoded only if the series cache lacks it.
 //!
 //! Fields follow opentelemetry-proto 1.x. As in proto3, duplicate sub-messages are merged, duplicate scalars
-//! keep the last value, and unknown fields are skipped. Fields that the data model cannot represent are
-//! dropped: `entity_refs`, and string-table indexes (`*_strindex`), which only profiles may use. Unknown enum
+//! keep the last value, and unknown fields are skipped. String-table indexes (`*_strindex`), which only profiles may
+//! use, are dropped, and the type of a span becomes an attribute. Invalid UTF-8 is replaced by U+FFFD. Unknown enum
 //! numbers become 0 (unspecified). Log records without a timestamp get the arrival time supplied by the
 //! caller, and logs and spans without a service name get one. Everything else is a pure function of the bytes and the redaction rules.
 //!
@@ -12,8 +12,8 @@
 //! - points and spans without a timestamp (they would be at the Unix epoch, below every retention floor);
 //! - spans with invalid ids;
 //! - number points with neither a value nor the no-recorded-value flag;
-//! - histograms with inconsistent buckets and bounds;
-//! - JSON items that do not match the schema;
+//! - histograms with inconsistent buckets and bounds, and histograms and summaries with negative counts;
+//! - items that do not match the schema, or whose resource, scope or metric does not;
 //! - messages with an unknown field in place of their content. If the request has nothing else, it fails.
 //!
 //! Invalid ids of log records and exemplars are treated as absent, as opentelemetry-proto specifies; a span
@@ -29,6 +29,7 @@ mod attributes;
 mod columns;
 mod logs;
 mod loki;
+mod malformed;
 mod metrics;
 mod points;
 mod redact;
@@ -47,15 +48,16 @@ use oteld_types::policy::Redactor;
 use thiserror::Error;
 
 use crate::admit::{AdmitError, Ticket};
+use crate::identity::{Evidence, Notes};
 use crate::{Occurrence, Rejection};
 pub use json::JsonError;
-use json::TranscodedRequest;
-pub use loki::{PushFormat, PushTimes, decode_loki_push};
+use json::{Mismatch, TranscodedRequest};
+pub use loki::{PushFormat, decode_loki_push};
 use rejects::{Reason, Rejects};
 pub use remote_write::{RemoteWriteOptions, RemoteWriteVersion, WrittenCounts, decode_remote_write};
 use series_key::SeriesKey;
 use service::SERVICE_ATTRIBUTE;
-use wire::Reader;
+use wire::{Key, Reader};
 pub use wire::{WireError, WireErrorKind};
 
 /// The decoded rows of a request, and a summary of the rejected items.
@@ -66,6 +68,8 @@ pub struct DecodedRequest {
     pub rejection: Option<Rejection>,
     /// Whether any log record or metric metadata had no timestamp and was assigned the arrival time.
     pub uses_arrival_time: bool,
+    /// Until it has identified the rows, log records have the keys of this request, and deltas their original times.
+    pub evidence: Evidence,
 }
 
 /// Decoding errors that fail the entire request.
@@ -93,6 +97,8 @@ pub struct DecodeContext<'a> {
     pub occurrence: Occurrence,
     pub series_cache: &'a SeriesCache,
     pub redactor: Option<&'a Redactor>,
+    /// False while a storage node would drop them.
+    pub keeps_entity_refs: bool,
 }
 
 /// Decodes the protobuf bytes of an `Export{Metrics,Logs,Trace}ServiceRequest`. Memory is charged to `ticket`.
@@ -102,7 +108,9 @@ pub fn decode_protobuf(
     message: &[u8],
     ticket: &mut Ticket,
 ) -> Result<DecodedRequest, DecodeError> {
-    Decoder::new(context, ticket).otlp(signal, message)
+    let mut decoder = Decoder::new(context, ticket);
+    let rows = decoder.otlp(signal, message)?;
+    decoder.finish(rows)
 }
 
 /// Decodes a JSON `Export{Metrics,Logs,Trace}ServiceRequest`. Produces the same rows as its protobuf
@@ -113,18 +121,21 @@ pub fn decode_json(
     text: &[u8],
     ticket: &mut Ticket,
 ) -> Result<DecodedRequest, DecodeError> {
-    let TranscodedRequest { wire, invalid } = json::to_wire(signal, text, ticket)?;
     let mut decoder = Decoder::new(context, ticket);
-    if let Some((items, error)) = invalid {
-        // The items are gone from `wire`, so the decoder would attribute them to the first resource.
-        let is_in_first_resource =
-            error.path.split('.').next().is_some_and(|resource| resource.ends_with("[0]"));
-        decoder.rejects.add_described(Reason::Json, items, error.to_string());
-        if !is_in_first_resource {
-            decoder.rejects.set_service(None);
-        }
+    let text = decoder.utf8(text)?;
+    let TranscodedRequest { wire, mismatch, misplaced } = json::to_wire(signal, &text, decoder.ticket)?;
+    // The transcoder has marked each value that does not match the schema, so that the decoder rejects its items.
+    decoder.malformed_reason = Reason::Json;
+    if let Some(Mismatch { error, .. }) = &mismatch {
+        decoder.rejects.add_described(Reason::Json, 0, error.to_string());
     }
-    decoder.otlp(signal, &wire)
+    if let Some(error) = misplaced {
+        decoder.rejects.add_described(Reason::Json, 1, error.to_string());
+        decoder.rejects.set_service(None);
+    }
+    let rows = decoder.otlp(signal, &wire)?;
+    decoder.first_malformed = mismatch.filter(|found| !found.is_in_item).map(|found| found.error.into());
+    decoder.finish(rows)
 }
 
 /// The state of decoding one request.
@@ -140,11 +151,16 @@ struct Decoder<'a> {
     ticket: &'a mut Ticket,
     rejects: Rejects,
     uses_arrival_time: bool,
+    keeps_entity_refs: bool,
+    notes: Notes,
+    /// The reason that is given for malformed items, and the error of the first.
+    malformed_reason: Reason,
+    first_malformed: Option<DecodeError>,
 }
 
 impl<'a> Decoder<'a> {
     fn new(
-        DecodeContext { tenant, occurrence, series_cache, redactor }: DecodeContext<'a>,
+        DecodeContext { tenant, occurrence, series_cache, redactor, keeps_entity_refs }: DecodeContext<'a>,
         ticket: &'a mut Ticket,
     ) -> Self {
         let series = series_cache.lookup(tenant).with_salt(redactor.map_or(0, Redactor::fingerprint));
@@ -160,31 +176,48 @@ impl<'a> Decoder<'a> {
             ticket,
             rejects,
             uses_arrival_time: false,
+            keeps_entity_refs,
+            notes: Notes::None,
+            malformed_reason: Reason::Malformed,
+            first_malformed: None,
         }
     }
 
-    fn otlp(mut self, signal: Signal, message: &[u8]) -> Result<DecodedRequest, DecodeError> {
+    fn otlp(&mut self, signal: Signal, message: &[u8]) -> Result<WriteRows, DecodeError> {
         let reader = Reader::new(message);
         self.reject_if_unknown(&unknown::otlp_request(signal), reader)?;
-        let rows = match signal {
-            Signal::Metrics => WriteRows::Points(metrics::decode(&mut self, reader)?),
-            Signal::Logs => WriteRows::Records(logs::decode(&mut self, reader)?),
-            Signal::Traces => WriteRows::Records(traces::decode(&mut self, reader)?),
-        };
-        self.finish(rows)
+        Ok(match signal {
+            Signal::Metrics => WriteRows::Points(metrics::decode(self, reader)?),
+            Signal::Logs => WriteRows::Records(logs::decode(self, reader)?),
+            Signal::Traces => WriteRows::Records(traces::decode(self, reader)?),
+        })
     }
 
     fn finish(self, rows: WriteRows) -> Result<DecodedRequest, DecodeError> {
-        // A JSON error explains more, because an item that the transcoder removed leaves its container without content.
-        if rows.is_empty()
-            && let Some(unknown) = self.rejects.description(Reason::Unknown)
-        {
-            return Err(DecodeError::Unknown(
-                self.rejects.description(Reason::Json).unwrap_or(unknown).to_owned(),
-            ));
+        // Such a request is probably of another signal or protocol, and many senders do not show a partial success.
+        if rows.is_empty() {
+            if let Some(error) = self.first_malformed {
+                return Err(error);
+            }
+            if let Some(unknown) = self.rejects.description(Reason::Unknown) {
+                return Err(DecodeError::Unknown(unknown.to_owned()));
+            }
         }
         let rejection = self.rejects.into_rejection(rows.signal());
-        Ok(DecodedRequest { rows, rejection, uses_arrival_time: self.uses_arrival_time })
+        let evidence = Evidence(self.notes);
+        Ok(DecodedRequest { rows, rejection, uses_arrival_time: self.uses_arrival_time, evidence })
+    }
+
+    /// Reads a string field into an `Arc<str>`.
+    fn read_string(&mut self, reader: &mut Reader<'_>, key: Key) -> Result<Arc<str>, DecodeError> {
+        let text = self.utf8(reader.bytes(key)?)?;
+        self.string(&text)
+    }
+
+    /// Same as [`Decoder::read_string`], but applies the masks.
+    fn read_masked(&mut self, reader: &mut Reader<'_>, key: Key) -> Result<Arc<str>, DecodeError> {
+        let text = self.utf8(reader.bytes(key)?)?;
+        self.masked(&text)
     }
 
     /// Copies `text` into an `Arc<str>`. Short strings are interned per request.

@@ -131,7 +131,7 @@ impl Decoder<'_> {
                 _ => reader.skip(key)?,
             }
         }
-        let reject = check_buckets(&value);
+        let reject = check_buckets(&value).or(check_counts(value.bucket_counts.iter().chain([&value.count])));
         let sum = value.bucket_counts.iter().fold(0_u64, |sum, count| sum.saturating_add(*count));
         if reject.is_none() && !value.bucket_counts.is_empty() && sum != value.count {
             self.rejects.add(Reason::BucketSum, 0, "");
@@ -165,7 +165,10 @@ impl Decoder<'_> {
         let fits = |buckets: &ExponentialBuckets| {
             i64::from(buckets.offset) + buckets.bucket_counts.len() as i64 <= i64::from(i32::MAX)
         };
-        let reject = (!fits(&value.positive) || !fits(&value.negative)).then_some(Reason::BucketOffset);
+        let buckets = value.positive.bucket_counts.iter().chain(&value.negative.bucket_counts);
+        let reject = (!fits(&value.positive) || !fits(&value.negative))
+            .then_some(Reason::BucketOffset)
+            .or(check_counts(buckets.chain([&value.count, &value.zero_count])));
         Ok(decoded.finish(PointValue::ExponentialHistogram(value), reject))
     }
 
@@ -203,7 +206,8 @@ impl Decoder<'_> {
                 _ => reader.skip(key)?,
             }
         }
-        Ok(decoded.finish(PointValue::Summary(value), None))
+        let reject = check_counts([&value.count]);
+        Ok(decoded.finish(PointValue::Summary(value), reject))
     }
 
     fn exemplar(&mut self, exemplars: &mut Vec<Exemplar>, mut reader: Reader<'_>) -> Result<(), DecodeError> {
@@ -248,6 +252,11 @@ fn quantile(mut reader: Reader<'_>) -> Result<Quantile, DecodeError> {
         }
     }
     Ok(quantile)
+}
+
+/// Counts are unsigned, so a sender that has subtracted too much sends a number that no program reaches.
+fn check_counts<'a>(counts: impl IntoIterator<Item = &'a u64>) -> Option<Reason> {
+    counts.into_iter().any(|count| count.cast_signed() < 0).then_some(Reason::NegativeCount)
 }
 
 fn check_buckets(histogram: &Histogram) -> Option<Reason> {

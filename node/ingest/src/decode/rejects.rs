@@ -16,6 +16,8 @@ const EXAMPLE_LENGTH_MAX: usize = 80;
 pub(super) enum Reason {
     /// The item does not match the OTLP/JSON schema. The message quotes the first such error.
     Json,
+    /// The same for protobuf.
+    Malformed,
     /// A message has an unknown field in place of its content, and counts as one item.
     Unknown,
     MetricName,
@@ -24,10 +26,12 @@ pub(super) enum Reason {
     Buckets,
     Bounds,
     BucketOffset,
+    NegativeCount,
     HistogramSchema,
     HistogramSpans,
     HistogramCount,
     HistogramBounds,
+    Exemplar,
     TraceId,
     SpanId,
     ParentSpanId,
@@ -43,6 +47,7 @@ pub(super) enum Reason {
     ItemSpanId,
     Severity,
     BucketSum,
+    Utf8,
     UnknownWithoutBody,
 }
 
@@ -50,6 +55,9 @@ impl Reason {
     fn text(self) -> &'static str {
         match self {
             Reason::Json => "not valid OTLP/JSON",
+            Reason::Malformed => "malformed",
+            Reason::Utf8 => "bytes that are not UTF-8 were replaced by U+FFFD",
+            Reason::NegativeCount => "a count is negative or not a number",
             Reason::Unknown => "not understood",
             Reason::UnknownWithoutBody => "a field was ignored",
             Reason::MetricName => "the metric has no name",
@@ -68,6 +76,7 @@ impl Reason {
             Reason::HistogramBounds => {
                 "the custom values or zero threshold of a native histogram are invalid for its buckets"
             }
+            Reason::Exemplar => "an exemplar is malformed, or its labels are not UTF-8",
             Reason::TraceId => "trace_id must be 16 bytes and not all zero",
             Reason::SpanId => "span_id must be 8 bytes and not all zero",
             Reason::ParentSpanId => "parent_span_id must be 8 bytes or empty",
@@ -146,7 +155,9 @@ impl Rejects {
                 };
                 let example = match reason {
                     _ if name.is_empty() => String::new(),
-                    Reason::Json | Reason::Unknown | Reason::UnknownWithoutBody => format!(": {name}"),
+                    Reason::Json | Reason::Malformed | Reason::Unknown | Reason::UnknownWithoutBody => {
+                        format!(": {name}")
+                    }
                     _ => format!(" (first: {named} {name:?})"),
                 };
                 format!("{who}: {}{example}", reason.text())

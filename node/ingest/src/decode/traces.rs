@@ -1,10 +1,13 @@
 //! Spans (opentelemetry/proto/trace/v1).
 
+use oteld_columnar::column::Scalar;
 use oteld_columnar::model::Signal;
+use oteld_columnar::model::span::SPAN_TYPE;
 use oteld_columnar::page::{EventCells, LinkCells, RecordBuilder, Records, SpanCells};
 
 use super::attributes::id;
-use super::columns::{Columns, ROW_BYTES};
+use super::columns::{Columns, ROW_BYTES, WireValue};
+use super::malformed::ITEM;
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder};
@@ -21,7 +24,9 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
         decoder.resource_group(Signal::Traces, reader.message(key)?, |decoder, origin, items| {
             let stream = origin.stream();
             for item in items {
-                if let Some(reason) = decoder.span(&mut columns, &mut span, item)? {
+                let decoded = decoder.span(&mut columns, &mut span, item);
+                let Some(reject) = decoder.isolate(decoded, item, ITEM)? else { continue };
+                if let Some(reason) = reject {
                     decoder.rejects.add(reason, 1, columns.builder.text(span.name));
                     continue;
                 }
@@ -51,14 +56,15 @@ impl Decoder<'_> {
         let mut trace_id: &[u8] = &[];
         let mut span_id: &[u8] = &[];
         let mut parent_span_id: &[u8] = &[];
+        let mut span_type: &[u8] = &[];
         let mut invalid_links = 0_u32;
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,
                 2 => span_id = reader.bytes(key)?,
-                3 => span.trace_state = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                3 => span.trace_state = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 4 => parent_span_id = reader.bytes(key)?,
-                5 => span.name = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                5 => span.name = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 6 => span.kind = number_up_to(reader.int32(key)?, 5),
                 7 => span.start_time_unix_nano = reader.fixed64(key)?,
                 8 => span.end_time_unix_nano = reader.fixed64(key)?,
@@ -76,8 +82,14 @@ impl Decoder<'_> {
                 14 => span.dropped_links_count = reader.uint32(key)?,
                 15 => self.status(&mut columns.builder, span, reader.message(key)?)?,
                 16 => span.flags = reader.fixed32(key)?,
+                17 => span_type = reader.bytes(key)?,
                 _ => reader.skip(key)?,
             }
+        }
+        if !span_type.is_empty() {
+            let text = self.utf8(span_type)?;
+            let value = WireValue::Borrowed(Scalar::Text(&text));
+            span.attributes.extend(self.add_redacted_attribute(&mut columns.builder, SPAN_TYPE, value)?);
         }
         span.dropped_links_count = span.dropped_links_count.saturating_add(invalid_links);
         Ok(set_ids(span, trace_id, span_id, parent_span_id))
@@ -92,7 +104,7 @@ impl Decoder<'_> {
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => event.time_unix_nano = reader.fixed64(key)?,
-                2 => event.name = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                2 => event.name = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 3 => self.add_key_value(columns, &mut event.attributes, reader.message(key)?)?,
                 4 => event.dropped_attributes_count = reader.uint32(key)?,
                 _ => reader.skip(key)?,
@@ -115,7 +127,7 @@ impl Decoder<'_> {
             match key.number {
                 1 => trace_id = reader.bytes(key)?,
                 2 => span_id = reader.bytes(key)?,
-                3 => link.trace_state = self.add_text(&mut columns.builder, reader.string(key)?)?,
+                3 => link.trace_state = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 4 => self.add_key_value(columns, &mut link.attributes, reader.message(key)?)?,
                 5 => link.dropped_attributes_count = reader.uint32(key)?,
                 6 => link.flags = reader.fixed32(key)?,
@@ -134,7 +146,7 @@ impl Decoder<'_> {
     ) -> Result<(), DecodeError> {
         while let Some(key) = reader.key()? {
             match key.number {
-                2 => span.status_message = self.add_text(builder, reader.string(key)?)?,
+                2 => span.status_message = self.add_utf8(builder, reader.bytes(key)?)?,
                 3 => span.status_code = number_up_to(reader.int32(key)?, 2),
                 _ => reader.skip(key)?,
             }

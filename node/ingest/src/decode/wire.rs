@@ -207,6 +207,7 @@ impl<'a> Reader<'a> {
         self.raw_bytes(length)
     }
 
+    /// Reads a string that must not be repaired, because different ones could become equal.
     #[inline]
     pub(super) fn string(&mut self, key: Key) -> Result<&'a str, WireError> {
         let bytes = self.bytes(key)?;

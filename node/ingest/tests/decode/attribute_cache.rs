@@ -31,6 +31,7 @@ fn decode_request(request: &[u8], redactor: Option<&Redactor>) -> WriteRows {
         occurrence: Occurrence { id: RequestId(1), arrived_unix_nano: 1 },
         series_cache: &SeriesCache::new(0),
         redactor,
+        keeps_entity_refs: true,
     };
     let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
     decode_protobuf(Signal::Traces, context, request, ticket).expect("a valid request").rows

@@ -9,6 +9,7 @@ use oteld_columnar::model::{Attributes, LogRow, RequestId, Rows, Tenant, value_t
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, DecodeError, PushFormat, decode_loki_push};
+use oteld_ingest::identity::{Attempt, Declaration};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 use serde_json::json;
 
@@ -26,9 +27,13 @@ fn decode(
         occurrence,
         series_cache: &SeriesCache::new(0),
         redactor,
+        keeps_entity_refs: true,
     };
-    let decoded =
-        decode_loki_push(format, context, None, body, &mut Admission::new(AdmitOptions::default()).ticket())?;
+    let mut decoded =
+        decode_loki_push(format, context, body, &mut Admission::new(AdmitOptions::default()).ticket())?;
+    let declaration = Declaration::CompleteTimestamps;
+    let attempt = Attempt { request: occurrence.id, nonce: 0, declaration, identifies_content: true };
+    decoded.evidence.identify(&mut decoded.rows, attempt);
     let Rows::Logs(rows) = decoded.rows.materialize().unwrap() else { panic!("not logs") };
     Ok((rows, decoded.rejection.map_or(0, |rejection| rejection.rejected)))
 }
@@ -122,7 +127,7 @@ fn protobuf_gives_the_same_rows_as_json() {
 }
 
 #[test]
-fn an_entry_keeps_its_key_in_any_request() {
+fn entry_keeps_its_key_in_any_request_with_complete_timestamps() {
     let first = r#"{"stream":{"a":1,"b":2},"values":[["1","x"],["1","x"],["1","x",{"m":1,"n":2}]]}"#;
     let retry = r#"{"stream":{"b":2,"a":1},"values":[["1","y"],["1","x",{"n":2,"m":1}],["2","x"],["1","x"]]},
         {"stream":{"a":1},"values":[["1","x"]]}, {"stream":{"a":"1","b":"2"},"values":[["1","x"]]}"#;

@@ -1,5 +1,6 @@
 //! Tests the decoders through the public API of the crate.
 
 mod attribute_cache;
+mod identity;
 mod loki;
 mod series_cache;

@@ -82,6 +82,7 @@ impl Front {
             tenant: &self.tenant,
             occurrence,
             series_cache: &self.cache,
+            keeps_entity_refs: true,
         };
         let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
         let decoded = match self.protocol {

@@ -1,4 +1,4 @@
-//! Recognizes the pushed entries and spans that a front has written recently, in order to count them as duplicates.
+//! Recognizes the log records and spans that a front has written recently, in order to count them as duplicates.
 //!
 //! Replicas report a request that is resent unchanged. An item that is resent in another request is removed only by merges
 //! and scans, which cannot attribute it to a request. This table never decides what is stored.

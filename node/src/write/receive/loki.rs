@@ -8,16 +8,14 @@ use axum::routing::post;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use oteld_columnar::model::{RequestId, Signal};
-use oteld_ingest::admit::Ticket;
-use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, PushFormat, decode_loki_push};
+use oteld_columnar::model::Signal;
 
 use super::acknowledge::acknowledge;
 use super::body::Encoding;
 use super::failure::Failure;
 use super::http::{JSON, PROTOBUF, encoding_of, export, refuse, retry_after, unsupported};
 use super::metrics::Protocol;
-use super::{Export, PreparedWrite, ReceiveState};
+use super::{PreparedWrite, ReceiveState};
 use crate::write::request::IngestOutcome;
 
 /// Serves the paths at which Loki accepts logs: push, its legacy path, and OTLP.
@@ -88,26 +86,6 @@ fn check_media_type(headers: &HeaderMap) -> Result<(), Failure> {
         Ok(())
     } else {
         Err(unsupported(format!("the Content-Type {media_type:?} is not {PROTOBUF} or {JSON}")))
-    }
-}
-
-impl Export {
-    /// Decodes a push request. `body_id` is the request id that derives from its key or body.
-    pub(super) fn decode_pushed(
-        &self,
-        context: DecodeContext<'_>,
-        body_id: RequestId,
-        message: &[u8],
-        ticket: &mut Ticket,
-    ) -> Result<DecodedRequest, DecodeError> {
-        let format =
-            if self.protocol == Protocol::LokiJson { PushFormat::Json } else { PushFormat::Protobuf };
-        // Retry detection gives a request that repeats an earlier one another id than that of its body. That id then
-        // keeps its entries apart, as a key would.
-        let id = context.occurrence.id;
-        let is_repeat = self.idempotency_key.is_none() && id != body_id;
-        let key = if is_repeat { Some(id.to_string()) } else { self.idempotency_key.clone() };
-        decode_loki_push(format, context, key.as_deref(), message, ticket)
     }
 }
 

@@ -7,7 +7,6 @@ mod browsers;
 pub(super) mod grpc;
 mod http;
 mod import;
-mod logs;
 mod loki;
 mod remote_write;
 
@@ -15,6 +14,7 @@ mod acknowledge;
 mod body;
 mod duplicates;
 mod times;
+mod undated;
 
 mod failure;
 mod metrics;
@@ -25,12 +25,16 @@ use std::time::Duration;
 use ::http::HeaderMap;
 use ::http::request::Parts;
 use bytes::Bytes;
+use oteld_api::import::COMPLETE_TIMESTAMPS_HEADER;
+use oteld_cluster::state::{ClusterState, Feature};
 use oteld_columnar::batch::{SeriesCache, WriteRows};
 use oteld_columnar::model::identity::{records_id_of, request_id_of, request_id_of_key};
-use oteld_columnar::model::{RequestId, Signal, Tenant};
+use oteld_columnar::model::{Signal, Tenant};
 use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_ingest::admit::{Admission, Ticket};
-use oteld_ingest::decode::{self, DecodeContext, RemoteWriteOptions, WrittenCounts};
+use oteld_ingest::decode::{self, DecodeContext, PushFormat, RemoteWriteOptions, WrittenCounts};
+pub use oteld_ingest::identity::CONTENT_VARIANT;
+use oteld_ingest::identity::{Attempt, Declaration, Identity};
 use oteld_ingest::{Occurrence, Rejection};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,18 +46,17 @@ use self::failure::Failure;
 pub use self::grpc::grpc_routes;
 pub use self::http::http_router;
 pub use self::import::import_router;
-use self::logs::LogWrite;
 pub use self::loki::loki_router;
 pub use self::metrics::{Protocol, ReceiveCount, ReceiveMetrics};
 pub use self::remote_write::remote_write_router;
 pub use self::times::EventTimes;
 use self::times::{Clocks, OutOfRangeItems};
+use self::undated::UndatedWrite;
 use crate::quota::{Discard, DiscardReason, ExcessPoints, Tenants, WritePermit};
 use crate::tenancy::RequestContext;
 use crate::write::deleted::{DeletedRows, Written, remove_deleted};
 use crate::write::head_sampling::HeadSampler;
-use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteOutcome, WriteRequest};
-use crate::write::retry_detection::{ConnectionRequest, RetryDetector};
+use crate::write::request::{Ingest, IngestOutcome, WriteError, WriteRequest};
 
 /// HTTP header and gRPC metadata key for a client-chosen request id. Identical bodies with different keys are
 /// separate requests; reusing a key with a different body is a conflict.
@@ -99,7 +102,7 @@ pub struct ReceiveState {
     pub origins: Arc<[String]>,
     /// From `ingest.ha_replica_labels`.
     pub ha_replica_labels: Arc<[String]>,
-    pub retry_detector: RetryDetector,
+    pub random: Random,
     pub recent_items: Arc<RecentItems>,
     /// The series that need not be decoded. The replicator fills it.
     pub series_cache: Arc<SeriesCache>,
@@ -111,7 +114,7 @@ pub struct ReceiveState {
 impl ReceiveState {
     pub fn new(tasks: Tasks, ingest: Arc<dyn Ingest>, admission: Arc<Admission>) -> Self {
         ReceiveState {
-            retry_detector: RetryDetector::new(Random::from_os(), None),
+            random: Random::from_os(),
             recent_items: Arc::default(),
             tasks,
             clock: Clock::real(),
@@ -169,21 +172,15 @@ impl ReceiveState {
             .permit
             .iter()
             .for_each(|permit| permit.charge(prepared.ingested.accepted, prepared.request.bytes));
-        // Points and spans need no retry detection: storage deduplicates them by their keys.
-        let ingested = if export.signal == Signal::Logs && !prepared.request.rows.is_empty() {
-            let undated = if export.protocol.is_loki() { prepared.undated_entries() } else { 0 };
-            let ticket = Some(ticket);
-            let prepared = Some(prepared);
-            let ingested =
-                LogWrite { state: self, export, body, body_charge, ticket, prepared }.run().await?;
-            self.metrics.undated_entries.inc_by(undated);
-            ingested
+        let undated = if export.protocol.is_loki() { prepared.undated_entries() } else { 0 };
+        let dropped_spans = prepared.dropped_spans;
+        let ingested = if prepared.needs_first_arrival() {
+            UndatedWrite { state: self, export: &export, body, body_charge }.run(prepared, ticket).await?
         } else {
-            let dropped_spans = prepared.dropped_spans;
-            let (ingested, _) = self.write(prepared).await?;
-            self.sampler.iter().for_each(|sampler| sampler.count(&export.tenant, dropped_spans));
-            ingested
+            self.write(prepared).await?
         };
+        self.metrics.undated_entries.inc_by(undated);
+        self.sampler.iter().for_each(|sampler| sampler.count(&export.tenant, dropped_spans));
         Ok(ingested)
     }
 
@@ -201,6 +198,12 @@ impl ReceiveState {
             unix_nano: self.clock.now_unix_nanos(),
             agreed_unix_nano: self.ingest.agreed_unix_nano(),
         };
+        let circumstances = Circumstances {
+            clocks,
+            occurrence,
+            nonce: self.random.next_u64(),
+            metadata: self.ingest.metadata(),
+        };
         let export = export.clone();
         let body = body.clone();
         let times = self.times.clone();
@@ -208,7 +211,7 @@ impl ReceiveState {
         let cache = self.series_cache.clone();
         let sampler = self.sampler.clone();
         let prepare = move || {
-            let prepared = export.prepare(&body, &mut ticket, times.as_ref(), clocks, occurrence, &cache);
+            let prepared = export.prepare(&body, &mut ticket, times.as_ref(), &circumstances, &cache);
             if let (Some(permit), Err(Failure { retry_after: None, .. })) = (&export.permit, &prepared) {
                 // The memory approximates the work of decompressing and decoding an invalid request.
                 permit.charge(0, ticket.charged());
@@ -244,10 +247,10 @@ impl ReceiveState {
     }
 
     /// Writes the request, and reports the rows that are older than the retention period or were stored before.
-    async fn write(&self, prepared: PreparedWrite) -> Result<(IngestOutcome, WriteOutcome), WriteError> {
+    async fn write(&self, prepared: PreparedWrite) -> Result<IngestOutcome, WriteError> {
         let PreparedWrite { request, mut ingested, .. } = prepared;
         if request.rows.is_empty() {
-            return Ok((ingested, WriteOutcome::default()));
+            return Ok(ingested);
         }
         let floor = self.ingest.floor(&request.tenant, request.rows.signal());
         ingested.written = ingested.written.map(|_| WrittenCounts::of(&request.rows, floor));
@@ -267,7 +270,7 @@ impl ReceiveState {
                 .discards
                 .push(Discard { items, ..Discard::of_request(DiscardReason::Duplicate, message) });
         }
-        Ok((ingested, written))
+        Ok(ingested)
     }
 }
 
@@ -280,11 +283,25 @@ struct Export {
     idempotency_key: Option<String>,
     /// The position of the first log record among those of the idempotency key, if the client imports a text file.
     record_offset: Option<u32>,
-    /// The client connection that the request arrived on, if known.
-    client: Option<ConnectionRequest>,
+    declaration: Declaration,
     remote_write: RemoteWriteOptions,
     /// Set once the request is admitted.
     permit: Option<WritePermit>,
+}
+
+/// What the rows of a request depend on besides its bytes.
+struct Circumstances {
+    clocks: Clocks,
+    /// The request id and the arrival time of an earlier attempt, if it is known.
+    occurrence: Option<Occurrence>,
+    nonce: u64,
+    metadata: Option<Arc<ClusterState>>,
+}
+
+impl Circumstances {
+    fn supports(&self, feature: Feature) -> bool {
+        self.metadata.as_ref().is_none_or(|state| state.supports(feature))
+    }
 }
 
 /// A request that is ready to be written.
@@ -293,6 +310,7 @@ struct PreparedWrite {
     ingested: IngestOutcome,
     /// The request id and the arrival time that the body was decoded with.
     occurrence: Occurrence,
+    identity: Identity,
     /// Whether any log record had no timestamp and was assigned the arrival time.
     uses_arrival_time: bool,
     /// The spans that head sampling removed. They count as accepted, or the sender would log errors.
@@ -305,7 +323,13 @@ impl Export {
             .tenant()
             .map_err(|error| Failure::invalid(error.to_string()))?;
         let idempotency_key = idempotency_key(&head.headers)?;
-        let client = head.extensions.get::<ConnectionRequest>().cloned();
+        let declaration = if idempotency_key.is_some() {
+            Declaration::IdempotencyKey
+        } else if head.headers.get(COMPLETE_TIMESTAMPS_HEADER).is_some_and(|value| value == "true") {
+            Declaration::CompleteTimestamps
+        } else {
+            Declaration::Nothing
+        };
         Ok(Export {
             signal,
             protocol,
@@ -313,7 +337,7 @@ impl Export {
             tenant,
             idempotency_key,
             record_offset: import::record_offset(&head.headers)?,
-            client,
+            declaration,
             remote_write: RemoteWriteOptions::default(),
             permit: None,
         })
@@ -324,10 +348,10 @@ impl Export {
         body: &[u8],
         ticket: &mut Ticket,
         times: Option<&EventTimes>,
-        clocks: Clocks,
-        occurrence: Option<Occurrence>,
+        circumstances: &Circumstances,
         series_cache: &SeriesCache,
     ) -> Result<PreparedWrite, Failure> {
+        let clocks = circumstances.clocks;
         let signal = self.signal;
         let tenant = &self.tenant;
         let mut message = body::decompress(self.encoding, body, ticket)?;
@@ -340,12 +364,12 @@ impl Export {
             Some(key) => request_id_of_key(tenant, signal, key),
             None => request_id_of(tenant, signal, &message),
         };
-        let occurrence = occurrence.unwrap_or_else(|| {
+        let occurrence = circumstances.occurrence.unwrap_or_else(|| {
             let mut id = body_id;
             if signal == Signal::Logs && oteld_env::mutant("retry-given-a-new-id") {
                 id.0 ^= u128::from(clocks.unix_nano);
             }
-            Occurrence { id, arrived_unix_nano: logs::arrival_time(clocks.unix_nano) }
+            Occurrence { id, arrived_unix_nano: undated::arrival_time(clocks.unix_nano) }
         });
         let id = occurrence.id;
         let records = match self.idempotency_key {
@@ -353,8 +377,17 @@ impl Export {
             None => occurrence,
         };
         let redactor = self.permit.as_ref().and_then(|permit| permit.redactor.as_deref());
-        let context = DecodeContext { tenant, occurrence: records, series_cache, redactor };
-        let mut decoded = self.decode(context, body_id, &message, ticket)?;
+        let keeps_entity_refs = circumstances.supports(Feature::EntityRefs);
+        let context =
+            DecodeContext { tenant, occurrence: records, series_cache, redactor, keeps_entity_refs };
+        let mut decoded = self.decode(context, &message, ticket)?;
+        let attempt = Attempt {
+            request: id,
+            nonce: circumstances.nonce,
+            declaration: self.declaration,
+            identifies_content: circumstances.supports(Feature::ContentIdentity),
+        };
+        let identity = decoded.evidence.identify(&mut decoded.rows, attempt);
         let accepted = decoded.rows.len() as u64;
         let discards = Vec::from_iter(decoded.rejection.map(|Rejection { rejected, message, service }| {
             Discard { reason: DiscardReason::InvalidItem, items: rejected, service, message }
@@ -373,7 +406,7 @@ impl Export {
                 id
             }
         };
-        let mut variant = redactor.map_or(0, |redactor| redactor.fingerprint());
+        let mut variant = identity.variant() ^ redactor.map_or(0, |redactor| redactor.fingerprint());
         if self.protocol == Protocol::RemoteWrite {
             ingested.written = Some(WrittenCounts::default());
             // Senders repeat their metadata byte for byte, and each repetition must renew it.
@@ -395,20 +428,20 @@ impl Export {
         let tenant = tenant.clone();
         let age = ticket.age();
         let request = WriteRequest { tenant, id, digest, bytes, age, restored: None, rows: decoded.rows };
-        Ok(PreparedWrite { request, ingested, occurrence, uses_arrival_time, dropped_spans: 0 })
+        Ok(PreparedWrite { request, ingested, occurrence, identity, uses_arrival_time, dropped_spans: 0 })
     }
 
     fn decode(
         &self,
         context: DecodeContext<'_>,
-        body_id: RequestId,
         message: &[u8],
         ticket: &mut Ticket,
     ) -> Result<decode::DecodedRequest, Failure> {
         Ok(match self.protocol {
-            Protocol::LokiProtobuf | Protocol::LokiJson => {
-                self.decode_pushed(context, body_id, message, ticket)?
+            Protocol::LokiProtobuf => {
+                decode::decode_loki_push(PushFormat::Protobuf, context, message, ticket)?
             }
+            Protocol::LokiJson => decode::decode_loki_push(PushFormat::Json, context, message, ticket)?,
             Protocol::Grpc | Protocol::HttpProtobuf => {
                 decode::decode_protobuf(self.signal, context, message, ticket)?
             }

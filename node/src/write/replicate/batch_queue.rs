@@ -127,9 +127,7 @@ impl BatchQueues {
 
         let mut written = WriteOutcome::default();
         while let Some(outcome) = outcomes.next().await {
-            let outcome = outcome?;
-            written.was_duplicate |= outcome.was_duplicate;
-            written.duplicate_rows += outcome.duplicate_rows;
+            written.duplicate_rows += outcome?.duplicate_rows;
         }
         Ok(written)
     }

@@ -292,7 +292,6 @@ impl<'a> QuorumWrite<'a> {
         tally.acknowledge(Epoch(reply.epoch), replica);
         let request = &mut self.requests[*index];
         let index = *index;
-        request.written.was_duplicate |= reply.was_there;
         if !reply.was_there {
             *duplicate_rows = 0;
         }

@@ -6,7 +6,7 @@ use oteld_ingest::admit::{Admission, AdmitError, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, DecodeError, DecodedRequest, decode_protobuf};
 use proptest::prelude::*;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::{self, WireType, encode_key, encode_varint};
 
 use crate::otlp::generate::Choices;
 use crate::otlp::oracle::{self, REQUEST};
@@ -21,8 +21,13 @@ fn decode_cached(earlier: &[u8], message: &[u8]) -> Result<DecodedRequest, Decod
     let admission = Admission::new(AdmitOptions::default());
     let cache = SeriesCache::new(1 << 20);
     let tenant = Tenant::default();
-    let context =
-        DecodeContext { redactor: None, tenant: &tenant, occurrence: REQUEST, series_cache: &cache };
+    let context = DecodeContext {
+        redactor: None,
+        tenant: &tenant,
+        occurrence: REQUEST,
+        series_cache: &cache,
+        keeps_entity_refs: true,
+    };
     let decode = |message| decode_protobuf(Signal::Metrics, context, message, &mut admission.ticket());
     for DecodedRequest { rows, .. } in
         [earlier, message].into_iter().filter_map(|message| decode(message).ok())
@@ -48,14 +53,18 @@ fn assert_same(signal: Signal, message: &[u8]) {
 /// output, because NaN is not equal to itself.
 fn assert_same_after(signal: Signal, earlier: &[u8], message: &[u8]) {
     let oracle = oracle::decode(signal, message);
+    if signal == Signal::Traces && has_span_type(message) {
+        // Prost skips that field. `cluster/export.rs` tests it.
+        return;
+    }
     let cached = (signal == Signal::Metrics).then(|| decode_cached(earlier, message));
     for ours in [decode(signal, message)].into_iter().chain(cached) {
         match (ours, &oracle) {
             // Prost discards the unknown fields that cause these rejections. `unknown.rs` tests them.
-            (Err(DecodeError::Unknown(_)), Some((rows, _))) => {
+            (Err(DecodeError::Unknown(_)), Ok((rows, _))) => {
                 assert!(without_empty_bodies(rows.clone()).is_empty())
             }
-            (Ok(DecodedRequest { rows: ours, rejection: Some(rejection), .. }), Some((rows, rejected)))
+            (Ok(DecodedRequest { rows: ours, rejection: Some(rejection), .. }), Ok((rows, rejected)))
                 if rejection.message.contains("not understood") =>
             {
                 let both = [ours.materialize().unwrap(), rows.clone()];
@@ -63,14 +72,37 @@ fn assert_same_after(signal: Signal, earlier: &[u8], message: &[u8]) {
                 let [ours, theirs] = both.map(|rows| format!("{:?}", without_empty_bodies(rows)));
                 assert_eq!(ours, theirs);
             }
-            (Ok(ours), Some((rows, rejected))) => {
+            (Ok(ours), Ok((rows, rejected))) => {
                 assert_eq!(format!("{:?}", ours.rows.materialize().unwrap()), format!("{rows:?}"));
                 assert_eq!(ours.rejection.map_or(0, |rejection| rejection.rejected), *rejected);
             }
-            (Err(_), None) => {}
+            // Prost fails the whole message, and we only the malformed items. `malformed.rs` tests which ones.
+            (Ok(DecodedRequest { rejection: Some(_), .. }) | Err(_), Err(_)) => {}
+            // A string that a later field replaces is not read.
+            (Ok(_), Err(error)) if error.to_string().contains("not UTF-8") => {}
             (ours, _) => panic!("we say {ours:?}, prost says {oracle:?}"),
         }
     }
+}
+
+/// Returns whether a mutation has given a span of a request the field 17.
+fn has_span_type(message: &[u8]) -> bool {
+    fn contains(mut message: &[u8], path: &[u32]) -> Result<bool, prost::DecodeError> {
+        while !message.is_empty() {
+            let (number, wire) = encoding::decode_key(&mut message)?;
+            let mut inner = Vec::new();
+            if number != path[0] {
+                encoding::skip_field(wire, number, &mut message, Default::default())?;
+            } else if path.len() == 1 || {
+                encoding::bytes::merge(wire, &mut inner, &mut message, Default::default())?;
+                contains(&inner, &path[1..])?
+            } {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+    contains(message, &[1, 2, 2, 17]).unwrap_or(false)
 }
 
 fn without_empty_bodies(mut rows: Rows) -> Rows {

@@ -64,6 +64,11 @@ impl Choices {
         }
     }
 
+    /// Returns a count, which is seldom negative.
+    fn count(&mut self) -> u64 {
+        self.integer() >> u32::from(!self.one_in(16))
+    }
+
     fn double(&mut self) -> f64 {
         match self.below(8) {
             0 => 0.0,
@@ -197,9 +202,9 @@ impl Choices {
             attributes: self.attributes(),
             start_time_unix_nano: self.time(),
             time_unix_nano: self.time(),
-            count: self.integer(),
+            count: self.count(),
             sum: self.maybe(Self::double),
-            bucket_counts: (0..buckets).map(|_| self.integer()).collect(),
+            bucket_counts: (0..buckets).map(|_| self.count()).collect(),
             explicit_bounds,
             exemplars: self.list(2, Self::exemplar),
             flags: self.below(2) as u32,
@@ -209,7 +214,7 @@ impl Choices {
     }
 
     fn buckets(&mut self) -> Buckets {
-        Buckets { offset: self.number(-50, 50), bucket_counts: self.list(6, Self::integer) }
+        Buckets { offset: self.number(-50, 50), bucket_counts: self.list(6, Self::count) }
     }
 
     fn exponential_point(&mut self) -> ExponentialHistogramDataPoint {
@@ -217,10 +222,10 @@ impl Choices {
             attributes: self.attributes(),
             start_time_unix_nano: self.time(),
             time_unix_nano: self.time(),
-            count: self.integer(),
+            count: self.count(),
             sum: self.maybe(Self::double),
             scale: self.number(-10, 20),
-            zero_count: self.integer(),
+            zero_count: self.count(),
             positive: self.maybe(Self::buckets),
             negative: self.maybe(Self::buckets),
             flags: self.below(2) as u32,
@@ -236,7 +241,7 @@ impl Choices {
             attributes: self.attributes(),
             start_time_unix_nano: self.time(),
             time_unix_nano: self.time(),
-            count: self.integer(),
+            count: self.count(),
             sum: self.double(),
             quantile_values: self.list(3, |c| ValueAtQuantile { quantile: c.double(), value: c.double() }),
             flags: self.below(2) as u32,

@@ -74,14 +74,11 @@ fn upstream_json_examples_match_their_protobuf_form() {
     }
 }
 
-/// Returns whether `text` violates the grammar of JSON. `1E400` does not, although serde_json cannot represent it.
+/// Returns whether `text` violates the grammar of JSON, other than by invalid UTF-8 or a control character in a string.
+/// `1E400` does not, although serde_json cannot represent it.
 fn is_malformed(text: &[u8]) -> bool {
-    match serde_json::from_slice::<serde_json::Value>(text) {
-        Err(error) if error.to_string().starts_with("number out of range") => {
-            serde_json::from_slice::<serde::de::IgnoredAny>(text).is_err()
-        }
-        parsed => parsed.is_err(),
-    }
+    let parsed = serde_json::from_str::<serde::de::IgnoredAny>(&String::from_utf8_lossy(text));
+    parsed.is_err_and(|error| !error.to_string().starts_with("control character"))
 }
 
 proptest! {
@@ -136,6 +133,7 @@ fn integers_come_as_numbers_or_strings() {
 fn doubles_accept_numbers_nan_and_infinities() {
     assert_eq!(body(r#"{"doubleValue":3}"#), AnyValue::Double(3.0));
     assert_eq!(body(r#"{"doubleValue":"-1.5e3"}"#), AnyValue::Double(-1500.0));
+    assert_eq!(body(r#"{"doubleValue":Infinity}"#), AnyValue::Double(f64::INFINITY));
     assert_eq!(body(r#"{"doubleValue":"-Infinity"}"#), AnyValue::Double(f64::NEG_INFINITY));
     let AnyValue::Double(nan) = body(r#"{"doubleValue":"NaN"}"#) else { panic!("not a double") };
     assert!(nan.is_nan());
@@ -276,7 +274,7 @@ fn errors_include_their_location() {
     }
     for (span, message) in [
         (r#"{"name":"a",}"#, ": trailing comma in an object or array"),
-        (r#"NaN"#, ": expected a JSON value"),
+        (r#"Nan"#, ": expected a JSON value"),
     ] {
         let error = decode(Signal::Traces, &spans(span)).unwrap_err().to_string();
         let expected = format!("the request is not valid OTLP/JSON: {at}{message} (at byte ");

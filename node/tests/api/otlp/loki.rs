@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use axum::body::Body;
 use http::Request;
 use oteld::tenancy::with_context;
-use oteld::write::WriteError;
 use oteld::write::receive::loki_router;
+use oteld_api::import::COMPLETE_TIMESTAMPS_HEADER;
 use oteld_columnar::model::Rows;
 use tower::ServiceExt;
 
@@ -65,19 +65,19 @@ async fn only_partial_rejections_are_withheld_from_winston() {
 }
 
 #[tokio::test]
-async fn whole_second_entry_keeps_its_key_only_after_a_failure() {
+async fn whole_second_entry_is_a_repeat_unless_its_timestamp_is_complete() {
     let server = Server::start().await;
     let body = br#"{"streams":[{"values":[["5000000000","x"]]}]}"#;
-    let mut keys = Vec::new();
-    for fails in [false, true, false, false] {
-        *server.ingest.error_after_write.lock() =
-            fails.then(|| WriteError::Unavailable { reason: "timeout".into() });
-        assert_eq!(push(&server, &[JSON], body).await, if fails { 503 } else { 204 });
-        let Rows::Logs(rows) = server.only().rows.materialize().unwrap() else { panic!("not logs") };
-        keys.push((rows[0].request, rows[0].ordinal));
+    for (headers, distinct) in [(&[JSON][..], 2), (&[JSON, (COMPLETE_TIMESTAMPS_HEADER, "true")], 1)] {
+        let mut keys = BTreeSet::new();
+        for _ in 0..2 {
+            assert_eq!(push(&server, headers, body).await, 204);
+            let request = server.only();
+            let Rows::Logs(rows) = request.rows.materialize().unwrap() else { panic!("not logs") };
+            keys.insert((request.id, rows[0].request, rows[0].ordinal));
+        }
+        assert_eq!(keys.len(), distinct);
     }
-    assert_eq!(keys[1], keys[2], "the retry");
-    assert_eq!(BTreeSet::from_iter(keys).len(), 3);
 }
 
 #[tokio::test]

@@ -12,5 +12,6 @@ mod sdk;
 mod unknown;
 
 mod generate;
+mod malformed;
 mod oracle;
 mod server;

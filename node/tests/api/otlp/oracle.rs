@@ -24,6 +24,7 @@ pub(crate) fn uncached<T>(decode: impl FnOnce(DecodeContext<'_>) -> T) -> T {
         tenant: &Tenant::default(),
         occurrence: REQUEST,
         series_cache: &SeriesCache::new(0),
+        keeps_entity_refs: true,
     })
 }
 
@@ -35,15 +36,15 @@ pub(crate) fn without_fingerprints(rows: &WriteRows) -> WriteRows {
 pub(crate) const REQUEST: Occurrence =
     Occurrence { id: RequestId(42), arrived_unix_nano: 1_700_000_000_000_000_000 };
 
-/// The rows of a request, and how many of its items are rejected; `None` when it is malformed.
-pub(crate) fn decode(signal: Signal, message: &[u8]) -> Option<(Rows, u64)> {
+/// The rows of a request, and how many of its items are rejected.
+pub(crate) fn decode(signal: Signal, message: &[u8]) -> Result<(Rows, u64), prost::DecodeError> {
     let mut rejected = 0;
     let rows = match signal {
-        Signal::Metrics => metric_rows(ExportMetricsServiceRequest::decode(message).ok()?, &mut rejected),
-        Signal::Logs => log_rows(ExportLogsServiceRequest::decode(message).ok()?),
-        Signal::Traces => span_rows(ExportTraceServiceRequest::decode(message).ok()?, &mut rejected),
+        Signal::Metrics => metric_rows(ExportMetricsServiceRequest::decode(message)?, &mut rejected),
+        Signal::Logs => log_rows(ExportLogsServiceRequest::decode(message)?),
+        Signal::Traces => span_rows(ExportTraceServiceRequest::decode(message)?, &mut rejected),
     };
-    Some((rows, rejected))
+    Ok((rows, rejected))
 }
 
 fn any(value: Option<common::AnyValue>) -> AnyValue {
@@ -71,7 +72,23 @@ fn resource(resource: Option<ProtoResource>, schema_url: String) -> Arc<Resource
         attributes: attributes(resource.attributes),
         dropped_attributes_count: resource.dropped_attributes_count,
         schema_url: schema_url.into(),
+        entity_refs: resource.entity_refs.into_iter().map(entity_ref).collect(),
     })
+}
+
+fn entity_ref(entity: common::EntityRef) -> (String, AnyValue) {
+    let [id_keys, description_keys] = [entity.id_keys, entity.description_keys]
+        .map(|keys| AnyValue::Array(keys.into_iter().map(AnyValue::from).collect()));
+    let fields = [
+        ("schema_url", entity.schema_url.into()),
+        ("id_keys", id_keys),
+        ("description_keys", description_keys),
+    ];
+    (entity.r#type, AnyValue::KeyValues(fields.into_iter().collect()))
+}
+
+fn are_possible<'a>(counts: impl IntoIterator<Item = &'a u64>) -> bool {
+    counts.into_iter().all(|count| i64::try_from(*count).is_ok())
 }
 
 /// Same as [`resource`], with the default service name. The generator has no keys from which another could be derived.
@@ -110,7 +127,7 @@ fn small(number: i32, max: i32) -> u8 {
 fn log_rows(request: ExportLogsServiceRequest) -> Rows {
     let mut rows = Vec::new();
     let mut ordinal = 0;
-    for group in request.resource_logs {
+    for (block, group) in (0..).zip(request.resource_logs) {
         let resource = named_resource(group.resource, group.schema_url);
         for group in group.scope_logs {
             let stream = stream(&resource, scope(group.scope, group.schema_url));
@@ -123,7 +140,7 @@ fn log_rows(request: ExportLogsServiceRequest) -> Rows {
                 } else if record.observed_time_unix_nano == record.time_unix_nano
                     || record.observed_time_unix_nano.is_multiple_of(1_000_000)
                 {
-                    record.arrival_unix_nano = REQUEST.arrived_unix_nano;
+                    record.arrival_unix_nano = REQUEST.arrived_unix_nano + block;
                 }
                 rows.push(LogRow { stream: stream.clone(), request, ordinal, record });
                 ordinal += 1;
@@ -324,7 +341,10 @@ fn histogram_point(proto: metrics::HistogramDataPoint) -> Decoded {
     let bounds = &proto.explicit_bounds;
     let matching = counts.len() == bounds.len() + 1 || counts.is_empty() && bounds.is_empty();
     let increasing = (1..bounds.len()).all(|n| bounds[n - 1] < bounds[n]);
-    let valid = matching && increasing && !bounds.iter().any(|bound| bound.is_nan());
+    let valid = matching
+        && increasing
+        && are_possible(counts.iter().chain([&proto.count]))
+        && !bounds.iter().any(|bound| bound.is_nan());
     let point = Point {
         time_unix_nano: proto.time_unix_nano,
         start_time_unix_nano: proto.start_time_unix_nano,
@@ -352,7 +372,9 @@ fn exponential_point(proto: metrics::ExponentialHistogramDataPoint) -> Decoded {
     let fits = |buckets: &ExponentialBuckets| {
         buckets.offset.checked_add(i32::try_from(buckets.bucket_counts.len()).unwrap()).is_some()
     };
-    let valid = fits(&positive) && fits(&negative);
+    let counts =
+        positive.bucket_counts.iter().chain(&negative.bucket_counts).chain([&proto.count, &proto.zero_count]);
+    let valid = fits(&positive) && fits(&negative) && are_possible(counts);
     let point = Point {
         time_unix_nano: proto.time_unix_nano,
         start_time_unix_nano: proto.start_time_unix_nano,
@@ -386,5 +408,5 @@ fn summary_point(proto: metrics::SummaryDataPoint) -> Decoded {
         })),
         exemplars: Vec::new(),
     };
-    (attributes(proto.attributes), point, true)
+    (attributes(proto.attributes), point, are_possible([&proto.count]))
 }

@@ -20,8 +20,6 @@ use parking_lot::Mutex;
 pub(crate) struct MemoryIngest {
     pub(crate) requests: Mutex<Vec<WriteRequest>>,
     pub(crate) error: Mutex<Option<WriteError>>,
-    /// Fails a request although it is stored.
-    pub(crate) error_after_write: Mutex<Option<WriteError>>,
 }
 
 #[async_trait]
@@ -40,7 +38,7 @@ impl Ingest for MemoryIngest {
             rows.iter_mut().for_each(|row| row.record.arrival_unix_nano = 0);
         }
         self.requests.lock().push(WriteRequest { age: Duration::ZERO, rows: rows.into(), ..request });
-        self.error_after_write.lock().clone().map_or(Ok(WriteOutcome::default()), Err)
+        Ok(WriteOutcome::default())
     }
 }
 

@@ -1,4 +1,8 @@
 //! A pull lexer for JSON (RFC 8259).
+//!
+//! One bad value must not cost a whole batch, so it also reads what senders write by mistake: the bare `NaN` and `Infinity`
+//! of Python, unescaped control characters, and the unpaired surrogates of a string that JavaScript has truncated inside a
+//! character. These become U+FFFD, as in Go.
 
 use std::borrow::Cow;
 
@@ -28,18 +32,11 @@ const SKIP_DEPTH_MAX: usize = 1024;
 pub(crate) struct Lexer<'a> {
     text: &'a str,
     position: usize,
-    is_lossy: bool,
 }
 
 impl<'a> Lexer<'a> {
     pub(crate) fn new(text: &'a str) -> Self {
-        Lexer { text, position: 0, is_lossy: false }
-    }
-
-    /// Creates a lexer that replaces unpaired surrogates with U+FFFD, as Go does. JavaScript writes them if a string was
-    /// truncated inside a character.
-    pub(crate) fn lossy(text: &'a str) -> Self {
-        Lexer { is_lossy: true, ..Lexer::new(text) }
+        Lexer { text, position: 0 }
     }
 
     /// Reads any value, and returns its source text.
@@ -98,6 +95,11 @@ impl<'a> Lexer<'a> {
                 Ok(Token::Array)
             }
             Some(b'"') => Ok(Token::String(self.string()?)),
+            Some(b'N') => self.word("NaN", Token::Number("NaN")),
+            Some(b'I') => self.word("Infinity", Token::Number("Infinity")),
+            Some(b'-') if self.text[self.position..].starts_with("-I") => {
+                self.word("-Infinity", Token::Number("-Infinity"))
+            }
             Some(b'-' | b'0'..=b'9') => Ok(Token::Number(self.number()?)),
             Some(b't') => self.word("true", Token::Bool(true)),
             Some(b'f') => self.word("false", Token::Bool(false)),
@@ -187,8 +189,7 @@ impl<'a> Lexer<'a> {
         let mut built: Option<String> = None;
         loop {
             let rest = &self.text[self.position..];
-            let plain =
-                rest.bytes().take_while(|byte| *byte != b'"' && *byte != b'\\' && *byte >= 0x20).count();
+            let plain = rest.bytes().take_while(|byte| *byte != b'"' && *byte != b'\\').count();
             let piece = &rest[..plain];
             self.position += plain;
             match rest.as_bytes().get(plain) {
@@ -199,12 +200,11 @@ impl<'a> Lexer<'a> {
                         Some(built) => Cow::Owned(built + piece),
                     });
                 }
-                Some(b'\\') => {
+                Some(_) => {
                     let built = built.get_or_insert_default();
                     built.push_str(piece);
                     built.push(self.escape()?);
                 }
-                Some(_) => return self.problem("a control character in a string must be escaped"),
                 None => return self.problem("unexpected end of input inside a string"),
             }
         }
@@ -242,8 +242,7 @@ impl<'a> Lexer<'a> {
             Some(unit) => char::from_u32(unit),
             None => None,
         };
-        let replacement =
-            || unit(self.position).filter(|_| self.is_lossy).map(|_| char::REPLACEMENT_CHARACTER);
+        let replacement = || unit(self.position).map(|_| char::REPLACEMENT_CHARACTER);
         let Some(character) = character.or_else(replacement) else {
             return self.problem("this \\u escape is not a Unicode character");
         };
@@ -314,11 +313,8 @@ mod tests {
             ".5",
             "1e",
             "+1",
-            "NaN",
+            "Nan",
             "\"\\x\"",
-            "\"\\ud83e\"",
-            "\"\\udd80\"",
-            "\"a\nb\"",
             "\"a",
             "[1 2]",
             "{\"a\" 1}",
@@ -327,7 +323,6 @@ mod tests {
             "-",
             "{\"a\":1 \"b\":2}",
             "\"\\u12\"",
-            "\"\\ud83e\\u0041\"",
             "[,1]",
             "1e+",
             "\"\\u+123\"",
@@ -337,6 +332,21 @@ mod tests {
                 serde_json::from_str::<serde_json::Value>(text).is_ok(),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn common_mistakes_of_senders_are_read() {
+        for (text, expected) in [
+            ("NaN", Token::Number("NaN")),
+            ("Infinity", Token::Number("Infinity")),
+            ("-Infinity", Token::Number("-Infinity")),
+            ("\"a\n\x1b\"", Token::String("a\n\x1b".into())),
+            (r#""\ud83e""#, Token::String("\u{fffd}".into())),
+            (r#""\udd80""#, Token::String("\u{fffd}".into())),
+            (r#""\ud83e\u0041""#, Token::String("\u{fffd}A".into())),
+        ] {
+            assert_eq!(Lexer::new(text).value(), Ok(expected), "{text}");
         }
     }
 

@@ -39,33 +39,43 @@ pub struct JsonError {
 /// A JSON request transcoded to protobuf.
 pub(super) struct TranscodedRequest {
     pub(super) wire: Vec<u8>,
-    /// The number of invalid items that were skipped, and the error of the first.
-    pub(super) invalid: Option<(u64, JsonError)>,
+    /// The first value that does not match the schema. In `wire`, each such value is malformed protobuf.
+    pub(super) mismatch: Option<Mismatch>,
+    /// Set if the request also has the data of another signal.
+    pub(super) misplaced: Option<JsonError>,
+}
+
+/// A value of the wrong type.
+pub(super) struct Mismatch {
+    pub(super) error: JsonError,
+    /// Whether the value is a part of a point, log record or span.
+    pub(super) is_in_item: bool,
 }
 
 /// Transcodes a JSON request to protobuf, charging the output's memory to `ticket`.
 pub(super) fn to_wire(
     signal: Signal,
-    text: &[u8],
+    text: &str,
     ticket: &mut Ticket,
 ) -> Result<TranscodedRequest, DecodeError> {
-    let text = std::str::from_utf8(text).map_err(|error| JsonError {
-        path: String::new(),
-        message: "the request body is not UTF-8".to_owned(),
-        offset: error.valid_up_to(),
-    })?;
     let mut writer = Writer {
         lexer: Lexer::new(text),
         wire: Vec::new(),
         charged: 0,
         path: Vec::new(),
-        invalid: None,
+        is_in_item: false,
+        mismatch: None,
+        misplaced: None,
         ticket,
     };
     match writer.request(schema_of(signal)) {
-        Ok(()) => Ok(TranscodedRequest { wire: writer.wire, invalid: writer.invalid }),
+        Ok(()) => Ok(TranscodedRequest {
+            wire: writer.wire,
+            mismatch: writer.mismatch,
+            misplaced: writer.misplaced,
+        }),
         Err(Fault::Admit(error)) => Err(error.into()),
-        Err(Fault::Problem(problem)) => Err(writer.error(problem).into()),
+        Err(Fault::Syntax(problem) | Fault::Mismatch(problem)) => Err(writer.error(problem).into()),
     }
 }
 
@@ -78,13 +88,15 @@ fn schema_of(signal: Signal) -> &'static Message {
 }
 
 enum Fault {
-    Problem(ParseError),
+    Syntax(ParseError),
+    /// A token of the wrong type, of which nothing has been written.
+    Mismatch(ParseError),
     Admit(AdmitError),
 }
 
 impl From<ParseError> for Fault {
     fn from(problem: ParseError) -> Self {
-        Fault::Problem(problem)
+        Fault::Syntax(problem)
     }
 }
 
@@ -105,7 +117,9 @@ struct Writer<'a, 't> {
     /// Bytes of the output buffer already charged to the memory budget.
     charged: usize,
     path: Vec<Step>,
-    invalid: Option<(u64, JsonError)>,
+    is_in_item: bool,
+    mismatch: Option<Mismatch>,
+    misplaced: Option<JsonError>,
     ticket: &'t mut Ticket,
 }
 
@@ -148,15 +162,17 @@ impl<'a> Writer<'a, '_> {
             match token {
                 Token::Null => {}
                 Token::Array if field.repeated => self.elements(field, depth)?,
-                _ if field.repeated => self.expected("an array")?,
-                token => self.value(field, token, depth)?,
+                token if field.repeated => {
+                    self.mark_mismatch(field, Some(token), self.problem("expected an array"))?
+                }
+                token => self.value_or_marker(field, token, depth)?,
             }
             written[index] = (start, self.wire.len());
             self.path.pop();
         }
         // A request that has no data of its own signal is rejected as unknown content.
-        if let Some(error) = misplaced.filter(|_| written[0].0 < written[0].1) {
-            self.invalid.get_or_insert((0, error)).0 += 1;
+        if depth == 0 && written[0].0 < written[0].1 {
+            self.misplaced = misplaced;
         }
         Ok(())
     }
@@ -182,46 +198,59 @@ impl<'a> Writer<'a, '_> {
     }
 
     fn elements(&mut self, field: &'static Field, depth: usize) -> Result<(), Fault> {
+        let was_in_item = self.is_in_item;
+        self.is_in_item |= field.has_items;
         let mut index = 0;
         while self.lexer.element(index == 0)? {
             self.path.push(Step::Index(index));
-            if field.has_items {
-                self.item(field, depth)?;
-            } else {
-                self.element(field, depth)?;
+            match self.lexer.value()? {
+                Token::Null => self.default_value(field)?,
+                token => self.value_or_marker(field, token, depth)?,
             }
             self.path.pop();
             index += 1;
         }
+        self.is_in_item = was_in_item;
         Ok(())
     }
 
-    fn element(&mut self, field: &'static Field, depth: usize) -> Result<(), Fault> {
-        match self.lexer.value()? {
-            Token::Null => self.default_value(field),
-            token => self.value(field, token, depth),
+    #[inline]
+    fn value_or_marker(
+        &mut self,
+        field: &'static Field,
+        token: Token<'a>,
+        depth: usize,
+    ) -> Result<(), Fault> {
+        let bracket = matches!(token, Token::Object | Token::Array).then(|| token.clone());
+        match self.value(field, token, depth) {
+            Err(Fault::Mismatch(problem)) => self.mark_mismatch(field, bracket, problem),
+            result => result,
         }
     }
 
-    /// Transcodes a point, log record or span, skipping it if it is invalid. A JSON syntax error fails the
-    /// request.
-    fn item(&mut self, field: &'static Field, depth: usize) -> Result<(), Fault> {
-        let begin = self.lexer.position();
-        let length = self.wire.len();
-        let steps = self.path.len();
-        let Err(fault) = self.element(field, depth) else { return Ok(()) };
-        let Fault::Problem(problem) = fault else { return Err(fault) };
-        let error = self.invalid.is_none().then(|| self.error(problem));
-        self.path.truncate(steps);
-        self.wire.truncate(length);
-        self.lexer.rewind(begin);
-        let token = self.lexer.value()?;
-        self.lexer.skip(token)?;
-        match (&mut self.invalid, error) {
-            (Some((items, _)), _) => *items += 1,
-            (invalid, error) => *invalid = error.map(|error| (1, error)),
+    /// Skips the value that `unread` starts, and writes a malformed field in its place. The protobuf decoder then rejects
+    /// exactly the items that depend on it.
+    #[cold]
+    fn mark_mismatch(
+        &mut self,
+        field: &Field,
+        unread: Option<Token<'a>>,
+        problem: ParseError,
+    ) -> Result<(), Fault> {
+        if self.mismatch.is_none() {
+            self.mismatch = Some(Mismatch { error: self.error(problem), is_in_item: self.is_in_item });
         }
-        Ok(())
+        if let Some(token) = unread {
+            self.lexer.skip(token)?;
+        }
+        if matches!(field.kind, Type::Message(_)) {
+            // No field has the number 0.
+            return self.length_delimited(field.number, &[0]);
+        }
+        // An empty group, which no field is.
+        self.key(field.number, 3);
+        self.key(field.number, 4);
+        self.charge_growth()
     }
 
     fn default_value(&mut self, field: &'static Field) -> Result<(), Fault> {
@@ -342,7 +371,7 @@ impl<'a> Writer<'a, '_> {
         };
         match value.and_then(|value| T::try_from(value).ok()) {
             Some(value) => Ok(value),
-            None => Ok(self.lexer.problem(format!("expected {what}"))?),
+            None => Err(Fault::Mismatch(self.problem(format!("expected {what}")))),
         }
     }
 
@@ -399,7 +428,11 @@ impl<'a> Writer<'a, '_> {
     }
 
     fn fail(&self, message: impl Into<Cow<'static, str>>) -> Result<(), Fault> {
-        Ok(self.lexer.problem(message)?)
+        Err(Fault::Mismatch(self.problem(message)))
+    }
+
+    fn problem(&self, message: impl Into<Cow<'static, str>>) -> ParseError {
+        ParseError { message: message.into(), offset: self.lexer.position() }
     }
 
     fn error(&self, problem: ParseError) -> JsonError {

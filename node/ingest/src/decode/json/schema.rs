@@ -37,8 +37,7 @@ pub(super) struct Field {
     pub(super) number: u32,
     pub(super) kind: Type,
     pub(super) repeated: bool,
-    /// Whether the field's elements are points, log records or spans, which are rejected individually if
-    /// invalid.
+    /// Whether the field's elements are points, log records or spans.
     pub(super) has_items: bool,
 }
 
@@ -320,6 +319,7 @@ static SPAN: Message = Message {
         one("droppedLinksCount", 14, Type::Uint32),
         one("status", 15, Type::Message(&STATUS)),
         one("flags", 16, Type::Fixed32),
+        one("type", 17, Type::String),
     ],
 };
 

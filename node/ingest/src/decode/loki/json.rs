@@ -12,8 +12,8 @@ use super::super::{DecodeError, Decoder, JsonError};
 use super::{Entry, Pairs, Push, PushedStream, labels};
 
 pub(super) fn request(push: &mut Push<'_>, message: &[u8]) -> Result<(), DecodeError> {
-    let text = push.text(message)?;
-    let lexer = &mut Lexer::lossy(&text);
+    let text = push.decoder.utf8(message)?;
+    let lexer = &mut Lexer::new(&text);
     let mut streams = None;
     let mut unknown = None;
     members(lexer, |lexer, name| {
@@ -24,7 +24,7 @@ pub(super) fn request(push: &mut Push<'_>, message: &[u8]) -> Result<(), DecodeE
         let streams = streams.get_or_insert(0);
         elements(lexer, |lexer, _| {
             *streams += 1;
-            stream(push, lexer)
+            if lexer.peek() == Some(b'{') { stream(push, lexer) } else { reject_value(push, None, lexer) }
         })
     })?;
     // A body of another protocol must not be acknowledged as an empty request.
@@ -72,6 +72,16 @@ fn stream(push: &mut Push<'_>, lexer: &mut Lexer<'_>) -> Result<(), DecodeError>
     reject_if_unknown(push, &PUSH_STREAM, count, unknown)
 }
 
+/// Skips a stream or a list of entries that has the wrong type, and counts it as one rejected entry.
+fn reject_value(
+    push: &mut Push<'_>,
+    stream: Option<&PushedStream>,
+    lexer: &mut Lexer<'_>,
+) -> Result<(), DecodeError> {
+    skip(lexer)?;
+    push.add(stream, None)
+}
+
 /// Rejects an object that has no `elements`, but an `unknown` member.
 fn reject_if_unknown(
     push: &mut Push<'_>,
@@ -85,7 +95,7 @@ fn reject_if_unknown(
 
 fn label_object<'m>(decoder: &mut Decoder<'_>, source: &'m str) -> Result<Option<Pairs<'m>>, DecodeError> {
     let mut labels = Pairs::new();
-    pairs(decoder, &mut Lexer::lossy(source), &mut labels)?;
+    pairs(decoder, &mut Lexer::new(source), &mut labels)?;
     Ok(Some(labels))
 }
 
@@ -103,6 +113,9 @@ fn entries(
     stream: Option<&PushedStream>,
     lexer: &mut Lexer<'_>,
 ) -> Result<usize, DecodeError> {
+    if !matches!(lexer.peek(), Some(b'[' | b'n')) {
+        return reject_value(push, stream, lexer).map(|()| 1);
+    }
     let mut count = 0;
     elements(lexer, |lexer, _| {
         count += 1;

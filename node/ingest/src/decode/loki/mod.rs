@@ -1,9 +1,7 @@
 //! Loki push (grafana.com/docs/loki, "Loki HTTP API", "Ingest logs"; `docs/ingest-loki.md`).
 //!
-//! Stream labels become resource attributes, and structured metadata becomes record attributes. Clients merge their
-//! retries with newer entries, so an entry is identified by its content instead of its request
-//! (`docs/design/ingest.md`). The exception is an entry whose timestamp is too coarse to tell a repeated line from a
-//! retry (`docs/design/ingest.md`).
+//! Stream labels become resource attributes, and structured metadata becomes record attributes. The entries of one stream
+//! form a block for [`crate::identity`], wherever they are in the request.
 
 mod json;
 mod labels;
@@ -15,8 +13,8 @@ use std::sync::Arc;
 
 use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::identity::stream_id;
-use oteld_columnar::model::{AnyValue, Attributes, RequestId, Resource, Scope, Signal, Stream};
-use oteld_columnar::page::{LogCells, Records};
+use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
+use oteld_columnar::page::LogCells;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::columns::{Columns, ROW_BYTES, WireValue};
@@ -25,9 +23,7 @@ use super::service::SERVICE_LABELS;
 use super::wire::Reader;
 use super::{DecodeContext, DecodeError, DecodedRequest, Decoder, SERVICE_ATTRIBUTE};
 use crate::admit::Ticket;
-
-const SECOND_NANOS: u64 = 1_000_000_000;
-const MICROSECOND_NANOS: u64 = 1_000;
+use crate::identity::{FINGERPRINT_BYTES, Fingerprint, Notes};
 
 /// The encoding of an uncompressed push request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,16 +32,14 @@ pub enum PushFormat {
     Json,
 }
 
-/// Decodes a Loki push request into log rows, and charges their memory to `ticket`. Equal entries with a subsecond timestamp get
-/// equal keys in all requests that have the same `idempotency_key` or none. The other entries are identified by the
-/// request id and their position. An entry without a valid timestamp has only an observed time.
+/// Decodes a Loki push request into log rows, and charges their memory to `ticket`. An entry without a valid timestamp has
+/// only an observed time.
 ///
 /// # Errors
 /// If the syntax is invalid, the request has only unknown content, or memory runs out. Malformed labels and entries are rejected individually.
 pub fn decode_loki_push(
     format: PushFormat,
     context: DecodeContext<'_>,
-    idempotency_key: Option<&str>,
     message: &[u8],
     ticket: &mut Ticket,
 ) -> Result<DecodedRequest, DecodeError> {
@@ -53,46 +47,16 @@ pub fn decode_loki_push(
     let mut push = Push {
         columns: decoder.columns(Signal::Logs, message.len())?,
         decoder,
-        seed: hash_text(0, idempotency_key.unwrap_or_default()),
         scope: Arc::new(Scope { name: Scope::LOKI_PUSH.into(), ..Scope::default() }),
         streams: HashMap::new(),
-        occurrences: HashMap::new(),
+        fingerprints: Vec::new(),
     };
     match format {
         PushFormat::Protobuf => protobuf::request(&mut push, Reader::new(message))?,
         PushFormat::Json => json::request(&mut push, message)?,
     }
+    push.decoder.notes = Notes::Entries(push.fingerprints);
     push.decoder.finish(WriteRows::Records(push.columns.finish()?))
-}
-
-/// How well the timestamps of a push request distinguish it from other requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PushTimes {
-    /// One whole second, or no timestamps. A sender that repeats a line sends identical requests.
-    OneSecond,
-    /// Several whole seconds, or one whole microsecond, which a sender may give to a whole burst of lines. Separate
-    /// requests are rarely identical.
-    Coarse,
-    /// An identical request is a retry.
-    Precise,
-}
-
-impl PushTimes {
-    /// Classifies the rows that [`decode_loki_push`] returned.
-    pub fn of(records: &Records) -> Self {
-        let times = || records.log_times_unix_nano().filter(|time| *time != 0);
-        let first = times().next().unwrap_or(0);
-        let is_single = times().all(|time| time == first);
-        if is_single && first.is_multiple_of(SECOND_NANOS) {
-            PushTimes::OneSecond
-        } else if is_single && first.is_multiple_of(MICROSECOND_NANOS)
-            || times().all(|time| time.is_multiple_of(SECOND_NANOS))
-        {
-            PushTimes::Coarse
-        } else {
-            PushTimes::Precise
-        }
-    }
 }
 
 /// The names and values of labels or structured metadata, before redaction.
@@ -117,26 +81,14 @@ struct PushedStream {
 /// The state of decoding one request.
 struct Push<'a> {
     decoder: Decoder<'a>,
-    seed: u64,
     scope: Arc<Scope>,
     /// The streams by the source text of their labels. Some clients repeat the labels for every entry.
     streams: HashMap<String, Option<PushedStream>>,
-    /// The number of entries so far with each hash.
-    occurrences: HashMap<u64, u32>,
+    fingerprints: Vec<Fingerprint>,
     columns: Columns<'static>,
 }
 
 impl Push<'_> {
-    /// Converts bytes to text. Agents forward the contents of files, which need not be UTF-8.
-    fn text<'m>(&mut self, bytes: &'m [u8]) -> Result<Cow<'m, str>, DecodeError> {
-        if let Ok(text) = std::str::from_utf8(bytes) {
-            return Ok(text.into());
-        }
-        let replacements = bytes.utf8_chunks().count() * char::REPLACEMENT_CHARACTER.len_utf8();
-        self.decoder.ticket.charge(bytes.len() + replacements)?;
-        Ok(String::from_utf8_lossy(bytes))
-    }
-
     /// Returns the stream whose labels `parse` reads from `source`; `None` if they are malformed.
     fn stream<'m>(
         &mut self,
@@ -165,7 +117,7 @@ impl Push<'_> {
         decoder.ensure_service(&mut resource.attributes)?;
         let id = stream_id(decoder.tenant, &resource, &self.scope);
         let stream = Arc::new(Stream { id, resource: Arc::new(resource), scope: self.scope.clone() });
-        Ok(PushedStream { stream, seed: hash_pairs(self.seed ^ id.0 as u64, &labels) })
+        Ok(PushedStream { stream, seed: hash_pairs(hash_text(0, "") ^ id.0 as u64, &labels) })
     }
 
     /// Adds the row of an entry, or rejects the entry if it or its stream is malformed.
@@ -184,14 +136,17 @@ impl Push<'_> {
         };
         let builder = &mut self.columns.builder;
         let mut record = LogCells {
+            request: decoder.occurrence.id,
+            ordinal: builder.row_count() as u32,
             time_unix_nano: entry.time_unix_nano,
             body: decoder.add_text(builder, &entry.line)?.into(),
-            // The ordinal does not keep the order within the request, so the arrival time must.
+            // A content id does not keep the order within the request, so the arrival time must.
             arrival_unix_nano: decoder.occurrence.arrived_unix_nano + builder.row_count() as u64,
             ..LogCells::default()
         };
         if entry.time_unix_nano == 0 {
             record.observed_time_unix_nano = decoder.occurrence.arrived_unix_nano;
+            record.request = decoder.occurrence.id_with_time();
             decoder.uses_arrival_time = true;
         }
         normalize(&mut entry.metadata);
@@ -205,28 +160,14 @@ impl Push<'_> {
             record.attributes.push(decoder.add_attribute(builder, key, WireValue::Borrowed(value.into()))?);
         }
 
-        (record.request, record.ordinal) = self.identify(*seed, &entry)?;
-        self.decoder.ticket.charge(ROW_BYTES)?;
-        self.columns.builder.push_log(stream, &record);
-        Ok(())
-    }
-
-    /// Returns the deduplication key of the next entry, whose stream has `seed`.
-    fn identify(&mut self, seed: u64, entry: &Entry<'_>) -> Result<(RequestId, u32), DecodeError> {
-        let time = entry.time_unix_nano;
-        if time.is_multiple_of(SECOND_NANOS) {
-            let occurrence = self.decoder.occurrence;
-            return Ok((
-                if time == 0 { occurrence.id_with_time() } else { occurrence.id },
-                self.columns.builder.row_count() as u32,
-            ));
-        }
         // The hash precedes redaction, which can make different entries equal.
-        let hash = xxh3_64_with_seed(&time.to_le_bytes(), seed);
+        let hash = xxh3_64_with_seed(&entry.time_unix_nano.to_le_bytes(), *seed);
         let hash = hash_pairs(hash_text(hash, &entry.line), &entry.metadata);
-        self.decoder.ticket.charge(2 * size_of::<(u64, u32)>())?;
-        let ordinal = *self.occurrences.entry(hash).and_modify(|count| *count += 1).or_default();
-        Ok((RequestId::of_content(hash, time), ordinal))
+        let times_unix_nano = [entry.time_unix_nano, 0];
+        decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
+        self.fingerprints.push(Fingerprint { block: *seed, hash, times_unix_nano, has_uid: false });
+        builder.push_log(stream, &record);
+        Ok(())
     }
 }
 

@@ -96,6 +96,12 @@ fn set_buckets(
     if !is_custom && !(*schemas.start()..=RESERVED_SCHEMA_MAX).contains(&histogram.schema) {
         return Err(Reason::HistogramSchema);
     }
+    let counts =
+        negative.counts.iter().chain(&positive.counts).chain([&histogram.count, &histogram.zero_count]);
+    // An integer count is unsigned, so a negative one has become a number that no program reaches.
+    if counts.copied().any(|count| !(0.0..i64::MAX as f64).contains(&count)) {
+        return Err(Reason::NegativeCount);
+    }
     let reduction = (histogram.schema - schemas.end()).max(0);
     histogram.schema -= reduction;
     histogram.negative = negative.expand(reduction)?;

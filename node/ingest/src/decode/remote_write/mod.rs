@@ -57,7 +57,8 @@ impl RemoteWriteOptions {
 /// row. Memory is charged to `ticket`.
 ///
 /// # Errors
-/// If the message is malformed, has only unknown content, or exceeds the memory budget. Invalid items are only counted in the result.
+/// If the list of series is malformed, the message has only malformed or unknown content, or it exceeds the memory budget.
+/// Other invalid items are only counted in the result.
 pub fn decode_remote_write(
     context: DecodeContext<'_>,
     options: &RemoteWriteOptions,

@@ -140,6 +140,29 @@ impl<'a, 'm> RowBuilder<'a, 'm> {
         )
     }
 
+    /// Takes the result of reading the series `message`. If it is malformed, rejects its samples, histograms and exemplars.
+    #[inline]
+    pub(super) fn isolate_series(
+        &mut self,
+        result: Result<(), DecodeError>,
+        message: Reader<'_>,
+    ) -> Result<(), DecodeError> {
+        if self.decoder.isolate(result, message, &[&[2, 3, 4]])?.is_none() {
+            self.current = TimeSeries::default();
+            self.decoder.rejects.set_service(None);
+        }
+        Ok(())
+    }
+
+    /// Takes the result of reading an exemplar, which is rejected alone if it is malformed.
+    pub(super) fn isolate_exemplar(&mut self, result: Result<(), DecodeError>) -> Result<(), DecodeError> {
+        match result {
+            Err(DecodeError::Protobuf(_) | DecodeError::RemoteWrite(_)) => self.reject(Reason::Exemplar),
+            result => result?,
+        }
+        Ok(())
+    }
+
     #[cold]
     fn reject(&mut self, reason: Reason) {
         *self.current.rejected.entry(reason).or_default() += 1;

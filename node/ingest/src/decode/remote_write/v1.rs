@@ -2,6 +2,7 @@
 
 use super::rows::RowBuilder;
 use super::{DecodeError, Label, Metadata, Reader, unix_nanos};
+use crate::decode::malformed::ITEM;
 use crate::decode::unknown;
 
 /// The field of `TimeSeries` and `Exemplar` that has the labels.
@@ -15,8 +16,16 @@ pub(super) fn decode<'m>(
     builder.decoder.reject_if_unknown(&unknown::WRITE_REQUEST_V1, reader)?;
     while let Some(key) = reader.key()? {
         match key.number {
-            1 => time_series(builder, reader.message(key)?)?,
-            3 => metadata(builder, reader.message(key)?)?,
+            1 => {
+                let message = reader.message(key)?;
+                let decoded = time_series(builder, message);
+                builder.isolate_series(decoded, message)?;
+            }
+            3 => {
+                let message = reader.message(key)?;
+                let decoded = metadata(builder, message);
+                builder.decoder.isolate(decoded, message, ITEM)?;
+            }
             _ => reader.skip(key)?,
         }
     }
@@ -31,7 +40,10 @@ fn time_series<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) -> Res
         match key.number {
             LABELS => cache_key = reader.skip(key).map(|()| None)?,
             2 => builder.sample(reader.message(key)?)?,
-            3 => exemplar(builder, reader.message(key)?)?,
+            3 => {
+                let decoded = exemplar(builder, reader.message(key)?);
+                builder.isolate_exemplar(decoded)?;
+            }
             4 => builder.histogram(reader.message(key)?)?,
             _ => reader.skip(key)?,
         }

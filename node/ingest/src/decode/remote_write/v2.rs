@@ -16,17 +16,21 @@ pub(super) fn decode<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) 
     while let Some(key) = reader.key()? {
         match key.number {
             V1_TIME_SERIES => return Err(DecodeError::RemoteWrite("it has the fields of version 1.0")),
-            SYMBOLS => builder.decoder.push(&mut symbols.0, reader.string(key)?)?,
+            SYMBOLS => builder.decoder.push(&mut symbols.0, std::str::from_utf8(reader.bytes(key)?).ok())?,
             _ => reader.skip(key)?,
         }
     }
-    if symbols.0.first().is_some_and(|first| !first.is_empty()) {
+    if symbols.0.first().is_some_and(|first| *first != Some("")) {
         return Err(DecodeError::RemoteWrite("the first symbol is not the empty string"));
     }
     let mut reader = message;
     while let Some(key) = reader.key()? {
         match key.number {
-            TIME_SERIES => symbols.time_series(builder, reader.message(key)?)?,
+            TIME_SERIES => {
+                let series = reader.message(key)?;
+                let decoded = symbols.time_series(builder, series);
+                builder.isolate_series(decoded, series)?;
+            }
             _ => reader.skip(key)?,
         }
     }
@@ -36,7 +40,8 @@ pub(super) fn decode<'m>(builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) 
     Ok(())
 }
 
-struct Symbols<'m>(Vec<&'m str>);
+/// `None` stands for a symbol that is not UTF-8.
+struct Symbols<'m>(Vec<Option<&'m str>>);
 
 impl<'m> Symbols<'m> {
     /// Charges each use, as if the request repeated the string. Otherwise a small request could reference a long symbol
@@ -46,8 +51,18 @@ impl<'m> Symbols<'m> {
         let Some(symbol) = self.0.get(reference as u32 as usize) else {
             return Err(DecodeError::RemoteWrite("a reference is outside the symbol table"));
         };
+        let symbol = symbol.ok_or(DecodeError::RemoteWrite("a symbol is not UTF-8"))?;
         decoder.ticket.charge(symbol.len())?;
         Ok(symbol)
+    }
+
+    /// Same as [`Symbols::get`], for a help text or a unit. One that is not UTF-8 is omitted, so that the samples are stored.
+    fn get_metadata(&self, decoder: &mut Decoder<'_>, reference: u64) -> Result<&'m str, DecodeError> {
+        if self.0.get(reference as u32 as usize) == Some(&None) {
+            Ok("")
+        } else {
+            self.get(decoder, reference)
+        }
     }
 
     fn time_series(&self, builder: &mut RowBuilder<'_, 'm>, message: Reader<'m>) -> Result<(), DecodeError> {
@@ -63,7 +78,10 @@ impl<'m> Symbols<'m> {
                 })?,
                 2 => builder.sample(reader.message(key)?)?,
                 3 => builder.histogram(reader.message(key)?)?,
-                4 => self.exemplar(builder, reader.message(key)?)?,
+                4 => {
+                    let decoded = self.exemplar(builder, reader.message(key)?);
+                    builder.isolate_exemplar(decoded)?;
+                }
                 5 => self.metadata(&mut builder.decoder, &mut metadata, reader.message(key)?)?,
                 // Release candidate 4 of the specification moved the start timestamp from here into the samples.
                 6 => created_unix_nano = unix_nanos(reader.varint(key)?),
@@ -107,8 +125,8 @@ impl<'m> Symbols<'m> {
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => metadata.type_code = reader.varint(key)?,
-                3 => metadata.help = self.get(decoder, reader.varint(key)?)?,
-                4 => metadata.unit = self.get(decoder, reader.varint(key)?)?,
+                3 => metadata.help = self.get_metadata(decoder, reader.varint(key)?)?,
+                4 => metadata.unit = self.get_metadata(decoder, reader.varint(key)?)?,
                 _ => reader.skip(key)?,
             }
         }

@@ -111,9 +111,10 @@ fn encode(rows: &Rows, encoding: Encoding) -> Vec<u8> {
         (Rows::Traces(rows), Encoding::Protobuf) => return trace_proto::trace(rows).encode_to_vec(),
         (Rows::Metrics(rows), Encoding::Json) => serde_json::to_vec(&json::metrics(&proto::metrics(rows))),
         (Rows::Logs(rows), Encoding::Json) => serde_json::to_vec(&json::logs(&proto::logs(rows))),
-        (Rows::Traces(rows), Encoding::Json) => {
-            serde_json::to_vec(&trace_json::otlp(&trace_proto::trace(rows).resource_spans))
-        }
+        (Rows::Traces(rows), Encoding::Json) => serde_json::to_vec(&trace_json::otlp(
+            &trace_proto::trace(rows).resource_spans,
+            trace_json::Dialect::Export,
+        )),
     };
     let mut line = line.expect("all keys are strings");
     line.push(b'\n');

@@ -56,6 +56,7 @@ impl Front {
             occurrence,
             series_cache: &self.cache,
             redactor: self.redactor.as_ref(),
+            keeps_entity_refs: true,
         };
         let ticket =
             &mut Admission::new(AdmitOptions { memory_bytes_max: 16 << 20, ..AdmitOptions::default() })
@@ -223,7 +224,9 @@ fn symbol_references_are_validated_and_charged() {
     assert!(error(|sent| sent.symbols[0].push('x')).contains("first symbol"));
     assert!(error(|sent| sent.symbols.truncate(3)).contains("outside the symbol table"));
     assert!(error(|sent| sent.timeseries[0].labels_refs.push(1)).contains("odd length"));
-    assert!(error(|sent| sent.timeseries[1].exemplars[0].labels_refs.push(1)).contains("odd length"));
+    assert!(
+        error(|sent| sent.timeseries[1].exemplars[0].labels_refs.push(1)).contains("exemplar is malformed")
+    );
     let repeat_long_symbol = |sent: &mut RequestV2| {
         sent.symbols[1] = "x".repeat(1 << 20);
         sent.timeseries = vec![sent.timeseries[0].clone(); 100];

@@ -1,0 +1,164 @@
+//! The identities of delta points.
+//!
+//! A store keeps one point per series and time. Senders with coarse clocks or aligned steps produce equal times, so a
+//! delta moves to a nanosecond of its millisecond that stands for its identity. PromQL adds up those of one millisecond.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use oteld_columnar::batch::SeriesRef;
+use oteld_columnar::model::{MetricRow, Point, PointValue};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{Attempt, Declaration, Identity, MILLISECOND_NANOS, Readings, SECOND_NANOS};
+
+/// The memory that a delta takes in [`DeltaTimes`].
+pub(crate) const DELTA_BYTES: usize = 2 * size_of::<((u64, u64), u64)>();
+
+/// The number of nanoseconds that an identity chooses from. The rest of the millisecond is for [`DeltaTimes`].
+const DELTA_OFFSETS: u64 = 900_000;
+
+/// Replicas often report equal whole numbers below this one.
+const SMALL_NUMBER_MAX: u64 = 1 << 20;
+
+/// The rows of one resource that has deltas.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PointBlock {
+    pub(crate) rows: Range<usize>,
+    pub(crate) deltas: Vec<Range<usize>>,
+}
+
+pub(super) fn identify(
+    rows: &mut [MetricRow<SeriesRef>],
+    blocks: &[PointBlock],
+    attempt: Attempt,
+) -> Identity {
+    if blocks.is_empty() {
+        return Identity::Request;
+    }
+    let has_key = attempt.declaration == Declaration::IdempotencyKey;
+    let nonce = if has_key || is_unique(rows) { None } else { Some(attempt.nonce) };
+    let mut identity = Identity::Request;
+    let mut times = DeltaTimes(HashMap::with_capacity(
+        blocks.iter().flat_map(|block| &block.deltas).map(Range::len).sum(),
+    ));
+    for (position, block) in blocks.iter().enumerate() {
+        let block_hash = if !has_key && is_unique(&rows[block.rows.clone()]) {
+            hash_rows(&rows[block.rows.clone()])
+        } else {
+            xxh3_64_with_seed(&attempt.request.0.to_le_bytes(), position as u64 ^ nonce.unwrap_or(0))
+        };
+        for index in block.deltas.iter().cloned().flatten() {
+            let MetricRow { series, point } = &mut rows[index];
+            let mut time = point.time_unix_nano;
+            if !attempt.identifies_content {
+                time += if time.is_multiple_of(SECOND_NANOS) { hash_point(point) % DELTA_OFFSETS } else { 0 };
+            } else if time.is_multiple_of(MILLISECOND_NANOS) {
+                let is_unique_alone = Readings::of([point.start_time_unix_nano, time]).has_advanced();
+                let hash = if is_unique_alone { hash_point(point) } else { block_hash };
+                time = time.saturating_add(hash % DELTA_OFFSETS);
+                identity = nonce.map_or(Identity::Content, |nonce| Identity::Attempt { nonce });
+            }
+            point.time_unix_nano = times.take(series.short_id(), time);
+        }
+    }
+    identity
+}
+
+/// Returns whether no two replicas send these points: a clock has advanced in them, or one has a large or fractional value.
+fn is_unique(rows: &[MetricRow<SeriesRef>]) -> bool {
+    let mut clock = Readings::default();
+    rows.iter().any(|MetricRow { point, .. }| {
+        clock.read(point.start_time_unix_nano);
+        clock.read(point.time_unix_nano);
+        let (count, sum) = count_and_sum(point);
+        clock.has_advanced()
+            || (count as i64).unsigned_abs() >= SMALL_NUMBER_MAX
+            || sum.is_finite() && (sum.fract() != 0.0 || sum.abs() >= SMALL_NUMBER_MAX as f64)
+    })
+}
+
+/// Returns the integer and the float of a point's value; 0 if it lacks one.
+fn count_and_sum(point: &Point) -> (u64, f64) {
+    match &point.value {
+        PointValue::Int(value) => (*value as u64, 0.0),
+        PointValue::Double(value) => (0, *value),
+        PointValue::Histogram(histogram) => (histogram.count, histogram.sum.unwrap_or(0.0)),
+        PointValue::ExponentialHistogram(histogram) => (histogram.count, histogram.sum.unwrap_or(0.0)),
+        PointValue::Summary(summary) => (summary.count, summary.sum),
+        _ => (0, 0.0),
+    }
+}
+
+fn hash_point(point: &Point) -> u64 {
+    let (count, sum) = count_and_sum(point);
+    xxh3_64([point.start_time_unix_nano, count, sum.to_bits()].map(u64::to_le_bytes).as_flattened())
+}
+
+fn hash_rows(rows: &[MetricRow<SeriesRef>]) -> u64 {
+    rows.iter().fold(0, |hash, MetricRow { series, point }| {
+        let fields = [series.short_id(), point.time_unix_nano, hash_point(point)];
+        xxh3_64_with_seed(fields.map(u64::to_le_bytes).as_flattened(), hash)
+    })
+}
+
+/// The times that the delta points of a request occupy, by series. Each maps to a later time before which none is free.
+///
+/// The deltas of one request are never retries of each other, so those with one time get consecutive nanoseconds. A retry
+/// of the request gets the same times.
+#[derive(Default)]
+struct DeltaTimes(HashMap<(u64, u64), u64>);
+
+impl DeltaTimes {
+    /// Occupies the first free time from `time_unix_nano` on, and returns it.
+    fn take(&mut self, series: u64, mut time_unix_nano: u64) -> u64 {
+        let mut free = time_unix_nano;
+        while let Some(later) = self.0.get(&(series, free)).filter(|later| **later > free) {
+            free = *later;
+        }
+        // Shorten the chain, so that a crowded time takes few steps.
+        while time_unix_nano < free {
+            time_unix_nano = self.0.insert((series, time_unix_nano), free).unwrap_or(free);
+        }
+        self.0.insert((series, free), free.saturating_add(1));
+        free
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_delta_gets_the_next_free_time_of_its_series() {
+        // Every sequence of five points, with two series and four times.
+        for sequence in 0..1_u64 << 15 {
+            let mut times = DeltaTimes::default();
+            let mut taken = BTreeSet::new();
+            for point in (0..5).map(|index| sequence >> (3 * index)) {
+                let series = point & 1;
+                let time = point >> 1 & 3;
+                let expected = (time..time + 5).find(|time| taken.insert((series, *time)));
+                assert_eq!(Some(times.take(series, time)), expected);
+            }
+        }
+    }
+
+    /// A delta that is resent across an upgrade must keep its time, or it counts twice.
+    #[test]
+    fn the_offsets_of_deltas_are_pinned() {
+        let offset = |value| {
+            let point = Point {
+                time_unix_nano: SECOND_NANOS,
+                start_time_unix_nano: 1,
+                flags: 0,
+                value,
+                exemplars: Vec::new(),
+            };
+            hash_point(&point) % DELTA_OFFSETS
+        };
+        assert_eq!([PointValue::Int(2), PointValue::Double(0.5)].map(offset), [611_565, 298_276]);
+    }
+}

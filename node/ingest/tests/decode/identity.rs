@@ -1,0 +1,281 @@
+//! Tests the rule that tells retries from repeats, against senders whose true output is known.
+
+#![allow(clippy::unwrap_used, reason = "a test that fails says where")]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oteld_columnar::batch::SeriesCache;
+use oteld_columnar::model::{PointValue, RequestId, Rows, Signal, Tenant};
+use oteld_env::Random;
+use oteld_ingest::Occurrence;
+use oteld_ingest::admit::{Admission, AdmitOptions};
+use oteld_ingest::decode::{DecodeContext, PushFormat, decode_json, decode_loki_push};
+use oteld_ingest::identity::{Attempt, Declaration};
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_128;
+
+const SECOND: u64 = 1_000_000_000;
+const MILLISECOND: u64 = 1_000_000;
+const START: u64 = 1_800_000_000 * SECOND;
+
+/// Keeps one row per key, as a replica does.
+struct Store {
+    random: Random,
+    declaration: Declaration,
+    identifies_content: bool,
+    records: BTreeSet<(RequestId, u32)>,
+    deltas: BTreeMap<u64, i64>,
+}
+
+impl Store {
+    fn new(seed: u64) -> Self {
+        Store {
+            random: Random::from_seed(seed),
+            declaration: Declaration::Nothing,
+            identifies_content: true,
+            records: BTreeSet::new(),
+            deltas: BTreeMap::new(),
+        }
+    }
+
+    fn receive(&mut self, request: &Value) {
+        let body = request.to_string().into_bytes();
+        let id = RequestId(xxh3_128(&body));
+        let context = DecodeContext {
+            tenant: &Tenant::default(),
+            occurrence: Occurrence { id, arrived_unix_nano: START },
+            series_cache: &SeriesCache::new(0),
+            redactor: None,
+            keeps_entity_refs: true,
+        };
+        let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
+        let decoded = match request.as_object().unwrap().keys().next().unwrap().as_str() {
+            "streams" => decode_loki_push(PushFormat::Json, context, &body, ticket),
+            "resourceLogs" => decode_json(Signal::Logs, context, &body, ticket),
+            _ => decode_json(Signal::Metrics, context, &body, ticket),
+        };
+        let mut decoded = decoded.unwrap();
+        assert_eq!(decoded.rejection, None);
+        let attempt = Attempt {
+            request: id,
+            nonce: self.random.next_u64(),
+            declaration: self.declaration,
+            identifies_content: self.identifies_content,
+        };
+        decoded.evidence.identify(&mut decoded.rows, attempt);
+        match decoded.rows.materialize().unwrap() {
+            Rows::Logs(rows) => self.records.extend(rows.iter().map(|row| (row.request, row.ordinal))),
+            Rows::Metrics(rows) => {
+                for row in rows.iter().filter(|row| &*row.series.metric.name == "refunds") {
+                    let PointValue::Int(count) = row.point.value else { panic!("not a count") };
+                    self.deltas.insert(row.point.time_unix_nano, count);
+                }
+            }
+            Rows::Traces(_) => panic!("spans"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Clock {
+    Seconds,
+    Milliseconds,
+    /// Has the digits of nanoseconds, but advances every 4 ms.
+    Coarse,
+    Nanoseconds,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Line {
+    time: u64,
+    text: u64,
+}
+
+/// Returns bursts of lines, most of which are equal.
+fn log(random: &Random, clock: Clock) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for tick in 1..=random.in_range(1..8) {
+        for number in 0..random.in_range(4..40) {
+            let time = match clock {
+                Clock::Seconds => tick * SECOND,
+                Clock::Milliseconds => tick * MILLISECOND,
+                Clock::Coarse => tick * 4_000_017,
+                Clock::Nanoseconds => tick * MILLISECOND + number * 1_100 + 1,
+            };
+            lines.push(Line { time: START + time, text: random.in_range(0..8) / 7 });
+        }
+    }
+    lines
+}
+
+/// Cuts `lines` into batches of a random size, other than two: two lines do not show that a clock is coarse.
+fn batches<'a>(random: &Random, lines: &'a [Line]) -> Vec<&'a [Line]> {
+    lines.chunks(if random.in_range(0..4) == 0 { 1 } else { random.in_range(3..60) as usize }).collect()
+}
+
+fn otlp(blocks: &[&[Line]], has_observed_times: bool) -> Value {
+    let field = if has_observed_times { "observedTimeUnixNano" } else { "timeUnixNano" };
+    let blocks = blocks.iter().map(|lines| {
+        let records = lines.iter().map(|line| json!({field: line.time, "body": {"intValue": line.text}}));
+        json!({"scopeLogs": [{"logRecords": Vec::from_iter(records)}]})
+    });
+    json!({"resourceLogs": Vec::from_iter(blocks)})
+}
+
+fn push(lines: &[Line]) -> Value {
+    let values = Vec::from_iter(lines.iter().map(|line| json!([line.time.to_string(), line.text])));
+    json!({"streams": [{"stream": {"app": "shop"}, "values": values}]})
+}
+
+fn has_two_times(lines: &[Line]) -> bool {
+    lines.iter().any(|line| line.time != lines[0].time)
+}
+
+#[test]
+fn every_line_is_kept_and_a_recognizable_retry_adds_none() {
+    for seed in 0..400 {
+        let random = Random::from_seed(seed);
+        let clock =
+            [Clock::Seconds, Clock::Milliseconds, Clock::Coarse, Clock::Nanoseconds][seed as usize % 4];
+        let is_pushed = random.in_range(0..2) == 0;
+        let encode = |lines: &[Line]| if is_pushed { push(lines) } else { otlp(&[lines], false) };
+        let lines = log(&random, clock);
+        let batches = batches(&random, &lines);
+        let mut store = Store::new(seed);
+        for batch in &batches {
+            store.receive(&encode(batch));
+        }
+        let mut expected = lines.len();
+        assert_eq!(store.records.len(), expected, "seed {seed}: {clock:?}");
+
+        for batch in &batches {
+            store.receive(&encode(batch));
+            expected += if clock != Clock::Seconds && has_two_times(batch) { 0 } else { batch.len() };
+            assert_eq!(store.records.len(), expected, "seed {seed}: {clock:?}, retry of {batch:?}");
+        }
+    }
+}
+
+#[test]
+fn blocks_that_a_collector_merges_count_once() {
+    for seed in 0..100 {
+        let random = Random::from_seed(seed);
+        let lines = log(&random, [Clock::Milliseconds, Clock::Coarse][seed as usize % 2]);
+        let mut batches = batches(&random, &lines);
+        batches.retain(|batch| has_two_times(batch));
+        let mut store = Store::new(seed);
+        for batch in &batches {
+            store.receive(&otlp(&[batch], false));
+        }
+        batches.reverse();
+        store.receive(&otlp(&batches, false));
+        assert_eq!(store.records.len(), batches.concat().len(), "seed {seed}");
+    }
+}
+
+#[test]
+fn records_with_precise_observed_times_count_once_in_any_batches() {
+    for seed in 0..100 {
+        let random = Random::from_seed(seed);
+        let lines = log(&random, Clock::Nanoseconds);
+        let mut store = Store::new(seed);
+        for batch in [batches(&random, &lines), batches(&random, &lines)].concat() {
+            store.receive(&otlp(&[batch], true));
+        }
+        assert_eq!(store.records.len(), lines.len(), "seed {seed}");
+    }
+}
+
+#[test]
+fn pushed_lines_count_once_if_a_retry_appends_others() {
+    for seed in 0..100 {
+        let random = Random::from_seed(seed);
+        let lines = log(&random, [Clock::Milliseconds, Clock::Nanoseconds][seed as usize % 2]);
+        let failed = &lines[..random.in_range(1..lines.len() as u64) as usize];
+        let mut store = Store::new(seed);
+        store.receive(&push(failed));
+        store.receive(&push(&lines));
+        let in_doubt = if has_two_times(failed) { 0 } else { failed.len() };
+        assert_eq!(store.records.len(), lines.len() + in_doubt, "seed {seed}");
+    }
+}
+
+#[test]
+fn complete_timestamps_count_once_with_any_clock() {
+    for seed in 0..60 {
+        let random = Random::from_seed(seed);
+        let lines = log(&random, [Clock::Seconds, Clock::Milliseconds, Clock::Coarse][seed as usize % 3]);
+        let mut store = Store { declaration: Declaration::CompleteTimestamps, ..Store::new(seed) };
+        store.receive(&push(&lines));
+        for timestamp in lines.chunk_by(|a, b| a.time == b.time) {
+            store.receive(&push(timestamp));
+        }
+        assert_eq!(store.records.len(), lines.len(), "seed {seed}");
+    }
+}
+
+/// A retry may cross an upgrade.
+#[test]
+fn ids_are_pinned() {
+    let lines = [1, 2].map(|number| Line { time: START + number * MILLISECOND, text: 0 });
+    let precise = [Line { time: START + 1, text: 0 }];
+    let ids = [otlp(&[&lines], false), otlp(&[&precise], true), push(&lines)].map(|request| {
+        let mut store = Store::new(0);
+        store.receive(&request);
+        store.records.first().unwrap().0.to_string()
+    });
+    assert_eq!(
+        ids,
+        [
+            "bfdd3fcbf198b3f2636f6e74656e7402",
+            "1a4c8cfe2235b7df636f6e74656e7402",
+            "5119adcfa07dacb8636f6e74656e7402"
+        ]
+    );
+}
+
+#[test]
+fn records_keep_the_id_of_their_request_during_an_upgrade() {
+    let request = otlp(&[&[1, 2].map(|number| Line { time: START + number, text: 0 })], true);
+    let mut store = Store { identifies_content: false, ..Store::new(0) };
+    store.receive(&request);
+    let id = RequestId(xxh3_128(request.to_string().as_bytes()));
+    assert_eq!(store.records, BTreeSet::from([(id, 0), (id, 1)]));
+}
+
+/// Returns the block of a replica without an instance id: a delta, and a gauge.
+fn replica(start: u64, time: u64, refunds: u64, gauge: u64) -> Value {
+    json!({"scopeMetrics": [{"metrics": [
+        {"name": "refunds", "sum": {"aggregationTemporality": 1, "dataPoints": [
+            {"startTimeUnixNano": start, "timeUnixNano": time, "asInt": refunds}]}},
+        {"name": "gauge", "gauge": {"dataPoints": [{"timeUnixNano": time, "asInt": gauge}]}},
+    ]}]})
+}
+
+#[test]
+fn equal_deltas_of_replicas_add_up_and_recognizable_retries_do_not() {
+    for seed in 0..90 {
+        let random = Random::from_seed(seed);
+        let mut store = Store::new(seed);
+        let mut expected = 0;
+        for minute in 1..=4 {
+            let time = START + minute * 60 * SECOND;
+            let counts = Vec::from_iter((0..5).map(|_| random.in_range(1..3)));
+            let blocks = Vec::from_iter(counts.iter().zip(1..).map(|(count, number)| match seed % 3 {
+                // Aligned steps and a gauge of memory; aligned steps alone; clocks that meet in one millisecond.
+                0 => replica(time - 60 * SECOND, time, *count, random.in_range(1 << 24..1 << 30)),
+                1 => replica(time - 60 * SECOND, time, *count, 1),
+                _ => replica(time - number * MILLISECOND, time + MILLISECOND, *count, 1),
+            }));
+            for block in &blocks {
+                store.receive(&json!({"resourceMetrics": [block]}));
+            }
+            expected += counts.iter().sum::<u64>() as i64;
+            if seed % 3 != 1 {
+                store.receive(&json!({"resourceMetrics": [blocks[0]]}));
+                store.receive(&json!({"resourceMetrics": blocks[1..]}));
+            }
+        }
+        assert_eq!(store.deltas.values().sum::<i64>(), expected, "seed {seed}");
+    }
+}
