@@ -11,10 +11,12 @@ use oteld_query::promql::quoted;
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::push::{Entry, Labels, SECOND_NANOS, Streams, push};
+use super::push::{Entry, Labels, Streams, push};
 use super::sink::{Queue, Tally};
 use super::source::{Source, read_data};
 use crate::time;
+
+const SECOND_NANOS: u64 = 1_000_000_000;
 
 #[derive(Deserialize)]
 struct Page {

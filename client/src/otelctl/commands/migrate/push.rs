@@ -1,13 +1,11 @@
 //! Packs lines into Loki push requests, so that their identity in oteld depends only on their content
-//! (`docs/design/object-storage.md`).
+//! (`docs/design/ingest.md`).
 
 use std::collections::BTreeMap;
 
 use serde::{Serialize, Serializer};
 
 use super::sink::{Queue, REQUEST_BYTES, Write};
-
-pub(super) const SECOND_NANOS: u64 = 1_000_000_000;
 
 pub(super) type Labels = BTreeMap<String, String>;
 
@@ -50,11 +48,6 @@ pub(super) async fn push(queue: &Queue, streams: &Streams) {
     for (stream, entries) in streams {
         // oteld numbers the equal entries of a request, so those of one timestamp stay together.
         for group in entries.chunk_by(|one, next| one.time_unix_nano == next.time_unix_nano) {
-            if group[0].time_unix_nano.is_multiple_of(SECOND_NANOS) {
-                send(queue, &[PushedStream { stream, values: group.iter().collect() }], Write::WholeSecond)
-                    .await;
-                continue;
-            }
             match batch.last_mut().filter(|last| std::ptr::eq(last.stream, stream)) {
                 Some(last) => last.values.extend(group),
                 None => {
@@ -64,17 +57,17 @@ pub(super) async fn push(queue: &Queue, streams: &Streams) {
             }
             bytes += group.iter().map(Entry::bytes).sum::<usize>();
             if bytes >= REQUEST_BYTES {
-                send(queue, &std::mem::take(&mut batch), Write::Subsecond).await;
+                send(queue, &std::mem::take(&mut batch)).await;
                 bytes = 0;
             }
         }
     }
     if !batch.is_empty() {
-        send(queue, &batch, Write::Subsecond).await;
+        send(queue, &batch).await;
     }
 }
 
-async fn send(queue: &Queue, streams: &[PushedStream<'_>], write: fn(String) -> Write) {
+async fn send(queue: &Queue, streams: &[PushedStream<'_>]) {
     let json = serde_json::to_string(streams).expect("labels have string keys");
-    queue.write(write(json), streams.iter().map(|stream| stream.values.len() as u64).sum()).await;
+    queue.write(Write::Lines(json), streams.iter().map(|stream| stream.values.len() as u64).sum()).await;
 }

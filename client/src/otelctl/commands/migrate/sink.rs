@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use oteld_api::import::COMPLETE_TIMESTAMPS_HEADER;
 use oteld_client::download::Download;
 use oteld_client::{Client, ClientError};
 use reqwest::Method;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use tokio::sync::mpsc;
-use xxhash_rust::xxh3::xxh3_128;
-
-use crate::time::now_unix_nano;
 
 /// A request is sent when it has this many bytes before compression.
 pub(super) const REQUEST_BYTES: usize = 1 << 20;
@@ -20,11 +18,8 @@ pub(super) const REQUEST_BYTES: usize = 1 << 20;
 pub(super) enum Write {
     /// A compressed remote write request.
     Series(Bytes),
-    /// A JSON list of streams, none of whose timestamps is a whole second. oteld identifies such entries by content.
-    Subsecond(String),
-    /// A JSON list with the entries of one stream at one whole second. oteld identifies them by the idempotency key and
-    /// their position, so the list must be the same in every run.
-    WholeSecond(String),
+    /// A JSON list of streams, with all entries of each stream and timestamp in it. oteld identifies them by content.
+    Lines(String),
 }
 
 /// The counts of the source for a time range within one window.
@@ -76,19 +71,14 @@ impl Queue {
 impl Write {
     /// Sends the request once. Returns oteld's reason if it has rejected any rows; it has then stored the others.
     pub(super) async fn send(&self, client: &Client) -> Result<Option<String>, ClientError> {
-        let push =
-            || client.request(Method::POST, "/loki/api/v1/push").header(CONTENT_TYPE, "application/json");
         let request = match self {
             Write::Series(body) => (client.request(Method::POST, "/api/v1/write").body(body.clone()))
                 .header(CONTENT_TYPE, "application/x-protobuf")
                 .header(CONTENT_ENCODING, "snappy"),
-            // oteld stores an identical request again if its entries all have the same coarse timestamp
-            // (`docs/design/ingest.md`). It ignores the additional field, which makes every request different.
-            Write::Subsecond(streams) => {
-                push().body(format!(r#"{{"streams":{streams},"attempt":"{}"}}"#, now_unix_nano()))
-            }
-            Write::WholeSecond(streams) => (push().body(format!(r#"{{"streams":{streams}}}"#)))
-                .header("idempotency-key", format!("migrate-{:032x}", xxh3_128(streams.as_bytes()))),
+            Write::Lines(streams) => (client.request(Method::POST, "/loki/api/v1/push"))
+                .header(CONTENT_TYPE, "application/json")
+                .header(COMPLETE_TIMESTAMPS_HEADER, "true")
+                .body(format!(r#"{{"streams":{streams}}}"#)),
         };
         match Download::start(request).await {
             Ok(_) => Ok(None),

@@ -47,9 +47,8 @@ enum Command {
 struct Stored {
     /// By metric and time: the bits of the value or sum, and the encoded histogram.
     samples: BTreeMap<(String, i64), (u64, Vec<u8>)>,
-    /// The times of the lines by stream, idempotency key or content, and ordinal.
+    /// The times of the lines by stream, content and ordinal.
     lines: BTreeMap<(String, String, usize), u64>,
-    pushed_bodies: Vec<Bytes>,
     /// Samples before this time are rejected.
     retained_ms: i64,
     /// The statuses for the next writes.
@@ -82,21 +81,15 @@ async fn write(State(stored): State<Shared>, body: Bytes) -> (StatusCode, &'stat
 
 async fn push(State(stored): State<Shared>, headers: HeaderMap, body: Bytes) -> StatusCode {
     let mut stored = stored.lock().unwrap();
-    let key = headers.get("idempotency-key").map(|key| key.to_str().unwrap().to_owned());
-    assert!(key.is_some() || !stored.pushed_bodies.contains(&body), "oteld can store this body twice");
+    assert_eq!(headers[oteld_api::import::COMPLETE_TIMESTAMPS_HEADER], "true");
     for stream in serde_json::from_slice::<Value>(&body).unwrap()["streams"].as_array().unwrap() {
         let entries = stream["values"].as_array().unwrap();
         for (index, entry) in entries.iter().enumerate() {
             let time: u64 = entry[0].as_str().unwrap().parse().unwrap();
-            let (id, ordinal) = if time.is_multiple_of(1_000_000_000) {
-                (key.clone().unwrap(), index)
-            } else {
-                (format!("{key:?} {entry}"), entries[..index].iter().filter(|other| *other == entry).count())
-            };
-            stored.lines.insert((stream["stream"].to_string(), id, ordinal), time);
+            let ordinal = entries[..index].iter().filter(|other| *other == entry).count();
+            stored.lines.insert((stream["stream"].to_string(), entry.to_string(), ordinal), time);
         }
     }
-    stored.pushed_bodies.push(body);
     StatusCode::NO_CONTENT
 }
 
