@@ -9,7 +9,6 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("quorum-of-one", "the-only-holder-is-lost"),
     ("same-replica-counted-twice", "the-only-holder-is-lost"),
     ("equal-requests-taken-for-retries", "programs-say-the-same-again"),
-    ("multiplexed-request-confirms-delivery", "responses-are-lost-and-connections-survive"),
     ("stale-epoch-accepted", "fronts-miss-the-end-of-moves"),
     ("volatile-fence", "a-store-is-fenced-while-its-disk-is-full"),
     ("epochs-mixed", "a-store-acknowledges-and-comes-back-empty"),

@@ -28,10 +28,6 @@ const IN_FLIGHT_MAX: usize = 8;
 const BACKOFF_FIRST: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Fronts assume that clients wait at least this long. A log request without a key that is retried after a shorter
-/// timeout can look like a separate request, and be stored twice (PROTOCOL, F4).
-const LOG_TIMEOUT_MIN: Duration = Duration::from_secs(3);
-
 /// One in this many requests is delayed and sent out of order.
 const HOLD_ONE_IN: u64 = 16;
 const RESEND_ONE_IN: u64 = 10;
@@ -158,15 +154,16 @@ async fn start(shared: &Rc<Shared>, in_flight: &Arc<Semaphore>, block: Block) {
     });
 }
 
-/// Tests deduplication after an acknowledged write: at random, resends this or an older request, or rewrites
-/// its gauge points with smaller values. Neither may change query results. Only a rejected resend is recorded
+/// Tests deduplication after an acknowledged write: at random, resends this or an older request, also in another
+/// batch, or rewrites its gauge points with smaller values. Neither may change query results. Only a rejected resend is recorded
 /// in the history.
 async fn follow(shared: &Shared, block: &Block, front: usize) {
     let earlier = shared.exchange_acknowledged(block);
     let is_retained = |block: &Block| block.sequences.start >= shared.first_retained.get();
     let block = earlier.as_ref().filter(|earlier| shared.one_in(2) && is_retained(earlier)).unwrap_or(block);
-    if is_idempotent(block) && shared.one_in(RESEND_ONE_IN) {
+    if shared.run.is_recognizable(block) && shared.one_in(RESEND_ONE_IN) {
         // Mimics a client that crashed before recording the response.
+        let block = &block.other_batch().filter(|_| shared.one_in(2)).unwrap_or_else(|| block.clone());
         let invoked_us = shared.timeline.now_us();
         match attempt(shared, block, shared.run.request(block), front).await {
             Attempt::Acknowledged => shared.count(evidence::RESENT),
@@ -192,12 +189,6 @@ async fn follow(shared: &Shared, block: &Block, front: usize) {
     }
 }
 
-/// Returns false for log records without an idempotency key, which count as new if they are resent after an
-/// acknowledgement.
-fn is_idempotent(block: &Block) -> bool {
-    block.signal != Signal::Logs || block.idempotency_key().is_some()
-}
-
 fn begun(block: &Block, invoked_us: u64) -> Write {
     Write {
         signal: block.signal,
@@ -217,7 +208,7 @@ async fn send(shared: &Shared, block: &Block, deadline: Instant) -> Write {
     let mut front = shared.env.random.in_range(0..shared.targets.fronts.len() as u64) as usize;
     let mut write = begun(block, shared.timeline.now_us());
     let mut backoff = BACKOFF_FIRST;
-    let may_retry_in_doubt = is_idempotent(block) || shared.plan.write_timeout >= LOG_TIMEOUT_MIN;
+    let may_retry_in_doubt = shared.run.is_recognizable(block);
     loop {
         write.attempts += 1;
         write.front = (front % shared.targets.fronts.len()) as u32;
@@ -293,8 +284,8 @@ async fn attempt(shared: &Shared, block: &Block, body: Body, front: usize) -> At
     match answer.status {
         // An empty body means full success; anything else is a `partial_success`.
         200 if answer.body.is_empty() || &answer.body[..] == b"{}" => {
-            // Among identical requests, only one gets the id derived from their bytes.
-            if let Some(inspect) = shared.inspect.as_ref().filter(|_| block.count() > 0) {
+            // A request that a sender can repeat has a random id.
+            if let Some(inspect) = shared.inspect.as_ref().filter(|_| shared.run.is_recognizable(block)) {
                 inspect(AcknowledgedRequest { signal: block.signal, tenant, idempotency_key, body: sent });
             }
             Attempt::Acknowledged

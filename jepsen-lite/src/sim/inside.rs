@@ -10,10 +10,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oteld::write::receive::CONTENT_VARIANT;
 use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_columnar::batch::PartHeader;
 use oteld_columnar::model::identity::{request_id_of, request_id_of_key};
-use oteld_columnar::model::{Signal, Tenant, Window};
+use oteld_columnar::model::{RequestId, Signal, Tenant, Window};
 use oteld_columnar::scan::{RowSet, ScanBudget, ScanMetadata};
 use oteld_query::deletion::PreviewRequest;
 use oteld_query::{LeafContext, Limits, Request};
@@ -115,10 +116,17 @@ impl StoreInspector {
             None => request_id_of(&tenant, signal, &body),
         };
         let digest = xxh3_64(&body);
+        // The second id is that of a request whose rows are identified by their content.
+        for request in [request, RequestId(request.0 ^ u128::from(CONTENT_VARIANT) << 64)] {
+            self.check_majorities(signal, &tenant, request, digest).await;
+        }
+    }
+
+    async fn check_majorities(&self, signal: Signal, tenant: &Tenant, request: RequestId, digest: u64) {
         let stores = self.stores();
         let entries = self.entries();
         // Rows below the retention floor are acknowledged but not stored.
-        if stores.values().any(|store| store.floor(&tenant, signal) > START_UNIX_NANO) {
+        if stores.values().any(|store| store.floor(tenant, signal) > START_UNIX_NANO) {
             return;
         }
         let first = Window::of(START_UNIX_NANO);

@@ -1,6 +1,6 @@
 //! OTLP requests that carry items.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
@@ -17,7 +17,7 @@ use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Sta
 use prost::Message;
 use serde::Serialize;
 
-use super::item::{Item, Run, SERVICE, SeriesSlot, Signal, TRACE_STRIDE};
+use super::item::{Item, Run, SERVICE, SLOTS, SeriesSlot, Signal, TRACE_STRIDE};
 
 /// The content of one write request: a range of a writer's items and, optionally, a duplicate log record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,8 +59,7 @@ impl Block {
         self.sequences.end - self.sequences.start
     }
 
-    /// Returns the request's idempotency key; about a third of log requests have one. Without a key, log
-    /// records resent after an acknowledgement are stored again.
+    /// Returns the request's idempotency key; about a third of log requests have one.
     pub fn idempotency_key(&self) -> Option<String> {
         let is_named =
             self.signal == Signal::Logs && self.count() > 0 && self.sequences.start.is_multiple_of(3);
@@ -78,6 +77,19 @@ impl Block {
         })
     }
 
+    /// Derives a request with all but the last item, as a Collector that batches its queue again sends it. `None` unless
+    /// these items must be recognized in any batch, by their observed times.
+    pub fn other_batch(&self) -> Option<Block> {
+        let is_recognized = self.signal == Signal::Logs
+            && has_observed_times(self.writer)
+            && self.idempotency_key().is_none();
+        (is_recognized && self.count() > 1).then(|| Block {
+            sequences: self.sequences.start..self.sequences.end - 1,
+            echo: None,
+            ..self.clone()
+        })
+    }
+
     fn slots(&self) -> BTreeMap<u64, Vec<Item>> {
         let mut slots: BTreeMap<u64, Vec<Item>> = BTreeMap::new();
         for sequence in self.sequences.clone() {
@@ -88,7 +100,30 @@ impl Block {
     }
 }
 
+/// Returns whether a writer's log records pass through a Collector, which gives each its own observed time.
+fn has_observed_times(writer: u32) -> bool {
+    writer % 2 == 1
+}
+
 impl Run {
+    /// Returns whether a retry of `block` must count once (PROTOCOL, F4). Otherwise it may be stored again.
+    pub fn is_recognizable(self, block: &Block) -> bool {
+        let numbers = block.sequences.clone().chain(block.echo);
+        let times = BTreeSet::from_iter(numbers.map(|sequence| self.time_unix_nano(sequence)));
+        let has_clock_advanced =
+            times.len() > 1 && times.iter().any(|time| !time.is_multiple_of(1_000_000_000));
+        match block.signal {
+            Signal::Traces => true,
+            // With all slots, the request has gauges, whose values are large.
+            Signal::Metrics => has_clock_advanced || block.count() >= SLOTS,
+            Signal::Logs => {
+                has_clock_advanced
+                    || block.idempotency_key().is_some()
+                    || block.count() > 0 && has_observed_times(block.writer)
+            }
+        }
+    }
+
     /// Encodes `block` deterministically as an OTLP request.
     pub fn request(self, block: &Block) -> Body {
         match block.signal {
@@ -200,6 +235,11 @@ impl Run {
                 severity_number: severity(*item),
                 attributes: vec![text("part", &part(*item))],
                 flags: 1,
+                observed_time_unix_nano: if has_observed_times(item.writer) {
+                    self.time_unix_nano(item.sequence) + 1
+                } else {
+                    0
+                },
                 ..self.record(item.sequence, self.body(*item))
             });
             slots.insert(slot, records.collect());

@@ -202,7 +202,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "programs-say-the-same-again",
         known_from: "PROTOCOL, F4",
-        what: "identical requests reach both fronts while stores are down; only true retries may be deduplicated",
+        what: "identical requests with one timestamp reach both fronts while stores are down, and must all be stored",
         shape: says_again,
         faults: |script| {
             for round in 0..5_usize {
