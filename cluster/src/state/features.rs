@@ -24,6 +24,8 @@ pub enum Feature {
     PartialResponseSetting,
     /// Enables the zeros of idle counters in the service statistics, and the leaf request that finds them.
     StatisticsZeros,
+    /// Enables the revisions of the service statistics, which the previous release would take for HA replicas.
+    StatisticsRevisions,
     /// Enables the stored statistics of internal root spans, which the previous release would miss when it verifies them.
     InternalRootStatistics,
     /// Enables the leaf requests that join exception records to their spans, and TraceQL's `any()`.
@@ -63,6 +65,7 @@ impl Feature {
     pub fn level(self) -> u32 {
         match self {
             Feature::RetentionNotices => 3,
+            Feature::StatisticsRevisions => 3,
             Feature::DeletionPlans
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros

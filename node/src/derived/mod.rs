@@ -4,6 +4,7 @@
 //! progress by compare-and-set, so it is safe if two fronts believe that they own the same work.
 
 mod schedule;
+mod recent_deletions;
 pub mod statistics;
 pub mod rollups;
 pub mod sampling;

@@ -3,7 +3,7 @@
 //! All of its durable state is in the checkpoints, and its writes are idempotent. Each window of a tenant has one
 //! owner, so the fronts share a backfill. A new owner skips a window that its predecessor has just checked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +21,7 @@ use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::{Fingerprints, FingerprintsRequest};
 use oteld_query::analysis::statistics::overflow::{FirstNamesRequest, StoredNamesRequest};
+use oteld_query::analysis::statistics::revisions::{Losses, StoredPoints, StoredPointsRequest};
 use oteld_query::analysis::statistics::zeros::{ActivityRequest, IDLE_NANOS, zeros_due};
 use oteld_query::analysis::statistics::{Aggregates, Minute};
 use oteld_query::versions::{SourceVersions, VersionsRequest};
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::DataAccess;
+use super::recent_deletions::RecentDeletions;
 use super::schedule::{Schedule, Turn};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
@@ -75,6 +77,14 @@ struct Check {
 
 /// The checks by window. They save reading the checkpoints.
 type Checks = BTreeMap<Window, Check>;
+
+/// The state of some minutes' rows, and the minutes to compute because of it.
+struct Changes {
+    fingerprints: Fingerprints,
+    losses: Losses,
+    /// Sorted.
+    outdated: Vec<Minute>,
+}
 
 /// What a front remembers between rounds.
 #[derive(Default)]
@@ -137,7 +147,8 @@ impl StatisticsWriter {
         signal: Signal,
         schedule: &mut Schedule<Checks, u64>,
     ) -> Result<(), QueryError> {
-        let listing = self.data.tenants(signal).await?;
+        let mut listing = self.data.tenants(signal).await?;
+        self.recent_deletions(signal).count_as_writes(&mut listing);
         let deadline = Instant::now() + BACKFILL_BUDGET;
         let version = share.version();
         let turns = schedule.round(listing, ROUND_BUDGET, |_| version);
@@ -174,6 +185,7 @@ impl StatisticsWriter {
             ..source
         };
         let mut due = due_times(&SourceVersions(sources.into_iter().map(of_tenant).collect()));
+        self.add_deleted_windows(tenant, signal, floor, &mut due).await?;
         due.retain(|window, _| {
             window.start_unix_nano() >= floor && share.has_period(&tenant.0, window.start_unix_nano())
         });
@@ -219,6 +231,52 @@ impl StatisticsWriter {
         })
     }
 
+    fn recent_deletions(&self, signal: Signal) -> RecentDeletions {
+        RecentDeletions::new(self.view.state(), signal, self.data.now_unix_nanos())
+    }
+
+    /// Makes the windows due that a recent deletion affects, even if it has left no row in them.
+    async fn add_deleted_windows(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        floor_unix_nano: u64,
+        due: &mut BTreeMap<Window, u64>,
+    ) -> Result<(), QueryError> {
+        let deletions = self.recent_deletions(signal);
+        if deletions.has_any(tenant) {
+            let start = floor_unix_nano.max(self.view.state().storage_floor(&tenant.0, signal));
+            let request = VersionsRequest { signal: Signal::Metrics, time_unix_nano: start..u64::MAX };
+            let with_metrics = due_times(&self.data.query(tenant, request).await?).into_keys();
+            deletions.make_due(tenant, with_metrics, due);
+        }
+        Ok(())
+    }
+
+    /// Compares the rows of a time range with its checkpoints.
+    async fn changes(
+        &self,
+        tenant: &Tenant,
+        signal: Signal,
+        time_unix_nano: Range<u64>,
+        checkpoints: &mut Checkpoints,
+    ) -> Result<Changes, QueryError> {
+        let request = FingerprintsRequest { signal, time_unix_nano: time_unix_nano.clone() };
+        let fingerprints = self.data.query(tenant, request).await?;
+        let deletions = self.recent_deletions(signal).pending(tenant, &time_unix_nano, checkpoints);
+        if deletions.iter().any(|deletion| deletion.lift_unix_nano.is_some()) {
+            let sources = self.data.query(tenant, VersionsRequest { signal, time_unix_nano }).await?;
+            for deletion in &deletions {
+                deletion.discard_rewritten(&sources, checkpoints);
+            }
+        }
+        let deleted = Vec::from_iter(deletions.into_iter().map(|deletion| deletion.time_unix_nano));
+        let pruned = checkpoints.before_deletion.clone();
+        let losses = Losses { deleted, pruned, floor_unix_nano: fingerprints.floor_unix_nano };
+        let outdated = Vec::from_iter(checkpoints.outdated_after(&losses, &fingerprints));
+        Ok(Changes { fingerprints, losses, outdated })
+    }
+
     /// Stores the outdated minutes of a window, unless it was checked just now, or completely after `due_unix_nano`.
     /// Returns its latest check. Unless `verifies` is set, it trusts the checkpoints.
     async fn update_window(
@@ -231,7 +289,7 @@ impl StatisticsWriter {
     ) -> Result<Check, QueryError> {
         let now = self.data.now_unix_nanos();
         let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
-        let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, verifies).await?;
+        let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, verifies).await?;
         let last = checkpoints.windows.get(&window);
         let (last_check, was_complete) =
             last.map_or((0, false), |last| (last.checked_unix_nano(), last.is_complete()));
@@ -240,18 +298,20 @@ impl StatisticsWriter {
         {
             return Ok(Check { time_unix_nano: last_check, is_exhaustive: false });
         }
-        let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
-        let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
+        let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
+        let outdated = &mut changes.outdated;
         let is_finished = |minute: &Minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now;
         let check = Check { time_unix_nano: now, is_exhaustive: outdated.iter().all(is_finished) };
         outdated.retain(is_finished);
         outdated.retain(|minute| {
             !(checkpoints.minutes.contains_key(minute) && oteld_env::mutant("late-spans-not-counted"))
         });
-        if outdated.is_empty() && was_complete && !is_recent(window, now) {
+        let outdated = &changes.outdated;
+        let is_unused = checkpoints.counts.is_empty() && changes.fingerprints.is_empty();
+        if outdated.is_empty() && (was_complete || is_unused) && !is_recent(window, now) {
             return Ok(check);
         }
-        let failure = self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?;
+        let failure = self.store_outdated(tenant, signal, &changes, now).await?;
         let added = outdated.iter().filter(|minute| !checkpoints.minutes.contains_key(minute));
         let minutes = failure.is_none().then(|| checkpoints.minutes.len() + added.count());
         if let Some((minute, error)) = failure {
@@ -278,18 +338,17 @@ impl StatisticsWriter {
             return Ok(());
         }
         let window = Window::of(time_unix_nano.start);
-        let checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
-        let fingerprints = self.data.query(tenant, FingerprintsRequest { signal, time_unix_nano }).await?;
-        let mut outdated = Vec::from_iter(checkpoints.outdated(&fingerprints));
+        let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
+        let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
         let mut is_complete = true;
         while let Some((minute, error)) =
-            self.store_outdated(tenant, signal, &outdated, &fingerprints, now).await?
+            self.store_outdated(tenant, signal, &changes, now).await?
         {
             if error.kind != QueryErrorKind::Limit {
                 return Err(error);
             }
             self.count_skipped(tenant, signal, 1, &error);
-            outdated.retain(|older| *older < minute);
+            changes.outdated.retain(|older| *older < minute);
             is_complete = false;
         }
         if is_complete {
@@ -332,7 +391,7 @@ impl StatisticsWriter {
         self.write_in_parts(tenant, zeros.into_rows(tenant)).await
     }
 
-    /// Reads the checkpoints of a time range. If `verifies` is set, omits those that have outlived their aggregates.
+    /// Reads the checkpoints of a time range. If `verifies` is set, omits those that disagree with their aggregates.
     async fn checkpoints(
         &self,
         tenant: &Tenant,
@@ -348,6 +407,9 @@ impl StatisticsWriter {
                 None => Counts::default(),
             };
             checkpoints.verify(&counts, time_unix_nano);
+            if self.view.state().supports(Feature::StatisticsRevisions) {
+                checkpoints.discard_exceeded(&counts, time_unix_nano);
+            }
         }
         Ok(checkpoints)
     }
@@ -357,14 +419,13 @@ impl StatisticsWriter {
         self.counters.minutes_skipped.fetch_add(minutes as u64, Ordering::Relaxed);
     }
 
-    /// Stores the aggregates and checkpoints of sorted minutes, newest first. Stops at a minute that exceeds a query limit
+    /// Stores the aggregates and checkpoints of the outdated minutes, newest first. Stops at a minute that exceeds a query limit
     /// or the timeout, and returns it.
     async fn store_outdated(
         &self,
         tenant: &Tenant,
         signal: Signal,
-        outdated: &[Minute],
-        fingerprints: &Fingerprints,
+        Changes { fingerprints, losses, outdated }: &Changes,
         checked_unix_nano: u64,
     ) -> Result<Option<(Minute, QueryError)>, QueryError> {
         let mut chunks = Vec::new();
@@ -372,7 +433,7 @@ impl StatisticsWriter {
             chunks.extend(of_window.chunks(CHUNK_MINUTES));
         }
         while let Some(minutes) = chunks.pop() {
-            match self.store_minutes(tenant, signal, minutes).await {
+            match self.store_minutes(tenant, signal, minutes, losses).await {
                 Ok(counts) => {
                     let checkpoints =
                         Checkpoints::of_minutes(minutes, fingerprints, &counts, checked_unix_nano);
@@ -394,10 +455,17 @@ impl StatisticsWriter {
         tenant: &Tenant,
         signal: Signal,
         minutes: &[Minute],
+        losses: &Losses,
     ) -> Result<Counts, QueryError> {
-        let aggregates = self.compute(tenant, signal, minutes).await?;
-        let counts = Counts::of(&aggregates);
-        self.write_in_parts(tenant, aggregates.into_rows(tenant)).await?;
+        // In the other order, an outdated computation could get a greater revision than a later one.
+        let mut stored = StoredPoints::default();
+        if self.view.state().supports(Feature::StatisticsRevisions) {
+            let minutes = BTreeSet::from_iter(minutes.iter().copied());
+            stored = self.data.query(tenant, StoredPointsRequest { signal, minutes }).await?;
+        }
+        let update = stored.revise(self.compute(tenant, signal, minutes).await?, losses);
+        let counts = update.counts();
+        self.write_in_parts(tenant, update.into_rows(tenant)).await?;
         self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
         Ok(counts)
     }

@@ -373,7 +373,7 @@ async fn statistics_lost_in_a_restore_are_reported_and_stored_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletions_change_only_the_statistics_that_they_select() {
+async fn statistics_follow_deletions_and_lifts() {
     if !has_otelctl() {
         return;
     }
@@ -390,11 +390,54 @@ async fn deletions_change_only_the_statistics_that_they_select() {
     let all = expected(&[("a", 3), ("b", 2), ("c", 1)]);
     until_stored(&front, &all).await;
     front.expect_ctl(r#"delete traces {resource.service.name="a"} --yes"#, 0, &["3 spans"]);
-    assert_eq!(statistics(&front).await.0, all);
+    until_span_count(&front, 3.0).await;
+    until_stored(&front, &expected(&[("b", 2), ("c", 1)])).await;
+    front.expect_ctl("delete status --wait", 0, &["erased"]);
+    front.expect_ctl("delete lift 1", 0, &[]);
+    front.store(&span("a", 1, 1, start), Way::Grpc).await;
+    until_span_count(&front, 4.0).await;
     for label in ["service", "server"] {
         front.expect_ctl(&format!(r#"delete metrics {{{label}="c"}} --yes"#), 0, &[]);
     }
-    until_stored(&front, &expected(&[("a", 3), ("b", 2)])).await;
+    until_stored(&front, &expected(&[("a", 1), ("b", 2)])).await;
+
+    // The window has no spans left, and the name of the service remains in another one.
+    front.store(&span("b", 7, 1, start - 3 * HOUR), Way::Grpc).await;
+    let first_second = start / SECOND - 1;
+    front.expect_ctl(&format!("delete traces {{}} --all --start {first_second} --yes"), 0, &["4 spans"]);
+    until_span_count(&front, 1.0).await;
+}
+
+async fn until_span_count(front: &Front, expected: f64) {
+    until_sum(front, "traces_spanmetrics_calls_total", expected).await;
+    until_sum(front, "traces_spanmetrics_latency_count", expected).await;
+}
+
+async fn until_sum(front: &Front, selector: &str, expected: f64) {
+    until(selector, async || {
+        let found = front.prometheus_value(&format!("round(sum(increase({selector}[12h])))")).await?;
+        if found == expected { Ok(()) } else { Err(found.to_string().into()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_callee_replaces_the_edge_to_its_address() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &["statistics.interval=1s"]).await;
+    let start = (now() / HOUR - 8) * HOUR;
+    let calls = "traces_service_graph_request_total";
+
+    // One call in each of five minutes. A revised point must not hide its neighbours.
+    let client = json!({ "kind": 3, "attributes": senders::attributes(&[("server.address", "pay.internal")]) });
+    let callers = (1..=5).map(|trace| senders::span((trace, 1, 0), "POST", start + trace * MINUTE, client.clone()));
+    senders::send(&front, "traces", &[("service.name", "shop")], callers.collect()).await;
+    until_sum(&front, calls, 5.0).await;
+    let callees = [2, 4].map(|trace| senders::span((trace, 2, 1), "pay", start + trace * MINUTE, json!({ "kind": 2 })));
+    senders::send(&front, "traces", &[("service.name", "payment")], json!(callees)).await;
+    until_sum(&front, &format!("{calls}{{server='payment'}}"), 2.0).await;
+    until_sum(&front, &format!("{calls}{{server='pay.internal'}}"), 3.0).await;
+    until_sum(&front, "traces_service_graph_request_client_seconds_count", 5.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

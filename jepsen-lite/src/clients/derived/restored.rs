@@ -111,7 +111,7 @@ async fn statistics(client: Client<'_>, bounds: &RowBounds) -> Result<(), Livene
     // spans were sent during the backup, and are not in it.
     let has_empty_minute = body.as_ref().map_or(0, count_minutes) < SETTLED_WINDOWS + LATE_MINUTES;
     let client = Client { expected_warning: has_empty_minute.then_some("counts may be too low"), ..client };
-    // A later snapshot can have the counts of spans that an earlier one lacks, and stored counts never decrease.
+    // A later snapshot can have the counts of spans that an earlier one lacks, and only a deletion lowers their total.
     let counted = spans..=bounds.rows_max(client).max(spans);
     watch(client, &Count::of_statistics(ALL_TIMES), &counted).await;
     client.until_within(&Count::of_stored_statistics(), &counted).await?;

@@ -57,7 +57,7 @@ pub struct Series {
 }
 
 /// The instrumentation scope of the service statistics. Each of their points is the total of its series and minute, so of
-/// two such points only the greater counts.
+/// two such points only one counts: that of the greater revision, or else the greater.
 pub const STATISTICS_SCOPE: &str = "oteld.service_statistics";
 
 /// `DataPointFlags` bit 0: the point is a staleness marker and has no value.

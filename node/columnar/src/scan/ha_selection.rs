@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::samples_copy::SamplesCopy;
 use crate::model::ResetHint;
-use crate::model::metric::FLAG_NO_RECORDED_VALUE;
+use crate::model::metric::{FLAG_NO_RECORDED_VALUE, STATISTICS_SCOPE};
 use crate::model::remote_write::{FLAG_HA_REPLICA, HaReplica};
 use crate::scan::{ScanBudget, ScanError, SeriesSamples, ValueRef};
 
@@ -37,7 +37,11 @@ pub fn select_ha_replicas<'a>(
     budget: &'a ScanBudget,
 ) -> Result<Option<SamplesCopy<'a>>, ScanError> {
     let has_replicas = found.flags.iter().fold(0, |all, flags| all | flags) & FLAG_HA_REPLICA != 0;
-    if has_replicas { copy_visible(found, is_counter, budget).map(Some) } else { Ok(None) }
+    // The service statistics have their revisions in the same bits.
+    if !has_replicas || *found.series.scope.name == *STATISTICS_SCOPE {
+        return Ok(None);
+    }
+    copy_visible(found, is_counter, budget).map(Some)
 }
 
 fn copy_visible<'a>(

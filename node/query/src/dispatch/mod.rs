@@ -7,7 +7,7 @@ mod subqueries;
 
 use oteld_analysis::errors::join;
 use oteld_analysis::statistics::{
-    self, checkpoints, compute, counts, fingerprints, links, overflow, series, zeros,
+    self, checkpoints, compute, counts, fingerprints, links, overflow, revisions, series, zeros,
 };
 use oteld_analysis::{self as analysis, admission, doctor, errors, operations, patterns, similar};
 use oteld_logql as logql;
@@ -133,6 +133,7 @@ requests! {
     StoredNames(overflow::StoredNamesRequest) -> admission::AdmittedNames = overflow::stored_names;
     FirstNames(overflow::FirstNamesRequest) -> overflow::FirstNames = overflow::first_names;
     Stored(series::StoredRequest) -> series::StoredTotals = series::leaf;
+    StoredPoints(revisions::StoredPointsRequest) -> revisions::StoredPoints = revisions::stored_points;
     Activity(zeros::ActivityRequest) -> zeros::Activity = zeros::activity;
 
     // Sampling.
@@ -225,6 +226,7 @@ impl LeafRequest {
             | Self::LogStreams(_)
             | Self::Checkpoints(_)
             | Self::StoredNames(_)
+            | Self::StoredPoints(_)
             | Self::Activity(_)
             | Self::Retained(_)
             | Self::NewestTimes(_)
@@ -299,6 +301,7 @@ impl LeafReply {
             | Self::Stored(series::StoredTotals(aggregates)) => 2 * aggregates.memory_bytes(),
             Self::StoredNames(names) => 2 * names.memory_bytes(),
             Self::Doctor(examination) => 6 * wire_bytes + examination.overhead_bytes(),
+            Self::StoredPoints(points) => 2 * points.memory_bytes(),
             Self::Activity(activity) => activity.memory_bytes(),
             Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
             Self::Coverage(_)

@@ -11,7 +11,6 @@ use oteld_query::analysis::admission::AdmittedNames;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::checkpoints::{Checkpoint, Checkpoints};
 use oteld_query::analysis::statistics::compute::ComputeRequest;
-use oteld_query::analysis::statistics::counts::Counts;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, rollup_tenant};
 use oteld_query::{LeafContext, LeafReply, LeafRequest, Limits, QueryError, Request};
@@ -70,10 +69,10 @@ impl Fixture {
         let aggregates = self.reply(&request);
         let minutes = Vec::from_iter(request.minutes);
         let mut checkpoints =
-            Checkpoints::of_minutes(&minutes, &fingerprints, &Counts::of(&aggregates), TIME.end);
+            Checkpoints::of_minutes(&minutes, &fingerprints, &aggregates.clone().into_first_update().counts(), TIME.end);
         checkpoints.windows.insert(window(), Checkpoint::of_window(TIME.end, Some(minutes.len())));
         let mut rows = checkpoints.to_rows(&tenant, signal);
-        rows.extend(aggregates.into_rows(&tenant));
+        rows.extend(aggregates.into_first_update().into_rows(&tenant));
         self.append(tenant, Rows::Metrics(rows)).await;
     }
 

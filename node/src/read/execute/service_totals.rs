@@ -187,7 +187,7 @@ impl Reader<'_> {
                 );
             }
         }
-        // The statistics outlive deleted rows, as they do expired ones.
+        // The statistics outlive the rows that a retention rule deletes, as they do expired ones.
         outdated.retain(|minute| !checkpoints.before_deletion.contains(minute));
         let mut without_rows = lost.difference(&outdated);
         if let Some(first) = without_rows.next() {

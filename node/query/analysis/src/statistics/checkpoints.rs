@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_columnar::model::tombstone::{Deletion, Tombstone, intersection};
+use oteld_columnar::model::tombstone::{Deletion, Tombstone};
 use oteld_columnar::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenant, Window};
 use oteld_columnar::scan::{PointProjection, SelectSeries, SourceVersion, ValueRef};
 use oteld_env::cancellation_point;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::{Counts, CountsRequest};
 use super::fingerprints::Fingerprints;
+use super::revisions::{Losses, Revision};
 use super::series::SCOPE;
 use super::{Measure, Minute, SECOND_NANOS, influencing};
 
@@ -30,6 +31,9 @@ const INTERVAL_LABEL: &str = "interval";
 const MINUTE: &str = "minute";
 const WINDOW: &str = "window";
 const COUNT: &str = "minute_count";
+
+/// 2020-01-01T00:00:00Z. The revision of a count is the number of seconds from then to its check.
+const REVISION_EPOCH_UNIX_SECONDS: u64 = 1_577_836_800;
 
 /// A window is checked again until this long after its last write, which tolerates as much clock skew between nodes.
 pub const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
@@ -57,6 +61,15 @@ impl Checkpoint {
 
     pub fn checked_unix_nano(self) -> u64 {
         (self.0 >> STATE_BITS).saturating_mul(SECOND_NANOS)
+    }
+
+    /// Returns the revision with which the count of this check replaces those of earlier ones.
+    fn revision(self) -> Revision {
+        Revision::new((self.0 >> STATE_BITS).saturating_sub(REVISION_EPOCH_UNIX_SECONDS))
+    }
+
+    fn has_fingerprint(self, hash: u64) -> bool {
+        (self.0 ^ hash) & STATE_MASK == 0
     }
 
     pub fn is_complete(self) -> bool {
@@ -123,9 +136,9 @@ pub struct CheckpointsRequest {
 pub struct Checkpoints {
     pub windows: BTreeMap<Window, Checkpoint>,
     pub minutes: BTreeMap<Minute, Checkpoint>,
-    /// The greatest [`Counts`] that were stored for each minute.
+    /// The [`Counts`] that each minute had after its latest computation.
     pub counts: BTreeMap<Minute, u64>,
-    /// The minutes that may have lost rows to a deletion since they were stored. A scan would count too few.
+    /// The minutes that may have lost rows to a retention rule. A scan would count too few.
     pub before_deletion: BTreeSet<Minute>,
 }
 
@@ -174,12 +187,40 @@ impl Checkpoints {
 
     /// Returns the minutes that still have all their rows, and whose aggregates are not stored for these rows.
     pub fn outdated(&self, current: &Fingerprints) -> BTreeSet<Minute> {
-        let is_stored = |minute, hash: u64| {
-            self.minutes.get(minute).is_some_and(|stored| (stored.0 ^ hash) & STATE_MASK == 0)
-        };
         let minutes = current.minutes.range(Minute::of(current.floor_unix_nano)..);
-        let outdated = minutes.filter(|(minute, of)| of.has_rows && !is_stored(*minute, of.hash));
+        let outdated = minutes.filter(|(minute, of)| of.has_rows && !self.is_current(**minute, current));
         outdated.map(|(minute, _)| *minute).collect()
+    }
+
+    /// Same as [`Checkpoints::outdated`], and also the stored minutes that a deletion has left without rows. `current` must
+    /// have the fingerprints of the times in `losses`.
+    pub fn outdated_after(&self, losses: &Losses, current: &Fingerprints) -> BTreeSet<Minute> {
+        let stored = self.counts.range(Minute::of(current.floor_unix_nano)..).map(|(minute, _)| *minute);
+        let mut outdated = self.outdated(current);
+        outdated.extend(stored.filter(|minute| !self.is_current(*minute, current) && losses.is_deleted(*minute)));
+        outdated
+    }
+
+    fn is_current(&self, minute: Minute, current: &Fingerprints) -> bool {
+        self.minutes.get(&minute).is_some_and(|stored| stored.has_fingerprint(current.hash(minute)))
+    }
+
+    /// Discards the checkpoints of the minutes that overlap a time range, unless they were checked after a lift. The rows
+    /// that replace deleted ones can have the same fingerprint.
+    pub fn discard_before_lift(&mut self, time_unix_nano: &Range<u64>, lift_unix_nano: u64) {
+        self.minutes.retain(|minute, checkpoint| {
+            checkpoint.checked_unix_nano() > lift_unix_nano || !minute.overlaps(time_unix_nano)
+        });
+    }
+
+    /// Discards the checkpoints of the minutes that have more than they counted, given the reply to
+    /// [`Checkpoints::counts_request`]. A slow front may have added the series of an earlier computation.
+    pub fn discard_exceeded(&mut self, stored: &Counts, time_unix_nano: &Range<u64>) {
+        for (minute, count) in Vec::from_iter(self.counts_in(time_unix_nano)) {
+            if stored.get(minute) > count {
+                self.minutes.remove(&minute);
+            }
+        }
     }
 
     /// Creates the checkpoints of `minutes`, whose aggregates were computed after `fingerprints`.
@@ -189,12 +230,10 @@ impl Checkpoints {
         counts: &Counts,
         checked_unix_nano: u64,
     ) -> Self {
-        let checkpoint = |minute: &Minute| {
-            Some((*minute, Checkpoint::new(checked_unix_nano, fingerprints.minutes.get(minute)?.hash)))
-        };
+        let checkpoint = |minute: &Minute| (*minute, Checkpoint::new(checked_unix_nano, fingerprints.hash(*minute)));
         let counts = minutes.iter().map(|minute| (*minute, counts.get(*minute))).collect();
         Checkpoints {
-            minutes: minutes.iter().filter_map(checkpoint).collect(),
+            minutes: minutes.iter().map(checkpoint).collect(),
             counts,
             ..Checkpoints::default()
         }
@@ -203,10 +242,12 @@ impl Checkpoints {
     /// Converts the checkpoints to points. Like that of an aggregate, the time of a point is the end of its (first) minute.
     pub fn to_rows(&self, tenant: &Tenant, signal: Signal) -> Vec<MetricRow> {
         let windows =
-            self.windows.iter().map(|(window, of)| (WINDOW, Minute::of(window.start_unix_nano()), of.0));
-        let minutes = self.minutes.iter().map(|(minute, of)| (MINUTE, *minute, of.0));
-        let counts = self.counts.iter().map(|(minute, count)| (COUNT, *minute, *count));
-        let row = |(interval, minute, bits): (&str, Minute, u64)| {
+            self.windows.iter().map(|(window, of)| (WINDOW, Minute::of(window.start_unix_nano()), of.0, 0));
+        let minutes = self.minutes.iter().map(|(minute, of)| (MINUTE, *minute, of.0, 0));
+        let counts = self.counts.iter().map(|(minute, count)| {
+            (COUNT, *minute, *count, self.minutes.get(minute).map_or(0, |of| of.revision().flags()))
+        });
+        let row = |(interval, minute, bits, flags): (&str, Minute, u64, u32)| {
             let labels = [(SIGNAL_LABEL, signal.name()), (INTERVAL_LABEL, interval)];
             let series = own_series(tenant, SCOPE, (METRIC, DESCRIPTION, MetricKind::Gauge), labels);
             let time_unix_nano = minute.end_unix_nano();
@@ -216,7 +257,7 @@ impl Checkpoints {
                 point: Point {
                     time_unix_nano,
                     start_time_unix_nano: 0,
-                    flags: 0,
+                    flags,
                     value,
                     exemplars: Vec::new(),
                 },
@@ -264,10 +305,10 @@ pub fn leaf(context: &LeafContext<'_>, request: &CheckpointsRequest) -> Result<C
     Ok(found)
 }
 
-/// Keeps deletions from being mistaken for changed rows or for lost aggregates.
+/// Keeps retention rules from being mistaken for changed rows, and deletions of metrics for lost aggregates.
 fn apply_deletions(context: &LeafContext<'_>, signal: Signal, checkpoints: &mut Checkpoints) {
     let tombstones = context.scan.tombstones();
-    for Tombstone { created_unix_nano, deletion, .. } in &tombstones.list {
+    for Tombstone { deletion, .. } in &tombstones.list {
         cancellation_point();
         if *deletion.tenant != *context.tenant.0 {
             continue;
@@ -283,15 +324,9 @@ fn apply_deletions(context: &LeafContext<'_>, signal: Signal, checkpoints: &mut 
                 // A count of 0 is not verified.
                 counts.for_each(|(_, count)| *count = 0);
             }
-        } else if deletion.signal == signal {
-            for (minute, checkpoint) in &checkpoints.minutes {
-                let checked = checkpoint.checked_unix_nano();
-                let known_end = if *created_unix_nano < checked { deletion.range_at(checked).end } else { 0 };
-                let rows = influencing(&(minute.start_unix_nano()..minute.end_unix_nano()));
-                if !intersection(&(deleted.start.max(known_end)..deleted.end), &rows).is_empty() {
-                    checkpoints.before_deletion.insert(*minute);
-                }
-            }
+        } else if deletion.signal == signal && !deletion.is_request() {
+            let minutes = checkpoints.minutes.keys().copied();
+            checkpoints.before_deletion.extend(minutes.take_while(|minute| minute.influencing().start < deleted.end));
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Sums the counts of the stored aggregates by minute, which shows whether any were lost.
 //!
-//! Stored counts never decrease. If their sum is less than the one that a checkpoint recorded, a point is missing or was
-//! replaced with an earlier version. See `docs/design/derived-data.md`.
+//! If their sum differs from the one that a checkpoint recorded, a point is missing or belongs to another computation. See `docs/design/derived-data.md`.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -17,8 +16,8 @@ use oteld_query_foundation::versions::hash_of_sources;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
-use super::series::{SCOPE, metric_names};
-use super::{Aggregates, Minute};
+use super::series::{SCOPE, metric_names, point_times};
+use super::Minute;
 
 /// Memory per minute in a map, in bytes.
 const MINUTE_BYTES: usize = 3 * size_of::<(Minute, u64)>();
@@ -45,21 +44,11 @@ impl CountsRequest {
 pub struct Counts(pub(super) BTreeMap<Minute, u64>);
 
 impl Counts {
-    /// Returns the counts of the points that [`Aggregates::into_rows`] yields.
-    pub fn of(Aggregates(aggregates): &Aggregates) -> Self {
-        let mut counts = Counts::default();
-        for (key, minutes) in aggregates {
-            let metrics = key.measure.metrics().len() as u64;
-            minutes.iter().for_each(|(minute, of)| counts.add(*minute, of.count.saturating_mul(metrics)));
-        }
-        counts
-    }
-
     pub(super) fn get(&self, minute: Minute) -> u64 {
         self.0.get(&minute).copied().unwrap_or(0)
     }
 
-    fn add(&mut self, minute: Minute, count: u64) {
+    pub(super) fn add(&mut self, minute: Minute, count: u64) {
         let sum = self.0.entry(minute).or_default();
         *sum = sum.saturating_add(count);
     }
@@ -88,9 +77,7 @@ pub fn leaf(
 ) -> Result<Counts, QueryError> {
     let mut all = Counts::default();
     for minutes in &request.ranges {
-        // The point of a minute is at its end.
-        let [start, end] =
-            [minutes.start, minutes.end].map(|minute| minute.start_unix_nano().saturating_add(1));
+        let Range { start, end } = point_times(minutes);
         let scope = context.scope(&(start..end.min(start.saturating_add(Window::NANOS))));
         let key = (request.signal, hash_of_sources(context, Signal::Metrics, &scope)?);
         let counts = match cache.get(&key) {
@@ -112,15 +99,19 @@ fn scan(context: &LeafContext<'_>, signal: Signal, scope: &ScanScope) -> Result<
     let mut select = OwnSeries { scope: SCOPE, metrics: &metric_names(signal) };
     context.scan.samples(scope, context.budget, PointProjection::Count, &mut select, &mut |samples| {
         for (row, time) in samples.times_unix_nano.iter().enumerate() {
-            let count = match samples.value(row) {
-                ValueRef::Int(count) => count as u64,
-                ValueRef::Histogram(histogram) => histogram.count,
-                ValueRef::ExponentialHistogram(histogram) => histogram.count,
-                _ => 0,
-            };
-            counts.add(Minute::of(time - 1), count);
+            counts.add(Minute::of(time - 1), count_of(samples.value(row)));
         }
         ControlFlow::Continue(())
     })?;
     Ok(counts)
+}
+
+/// Returns the number of events of a stored point.
+pub(super) fn count_of(value: ValueRef<'_>) -> u64 {
+    match value {
+        ValueRef::Int(count) => count as u64,
+        ValueRef::Histogram(histogram) => histogram.count,
+        ValueRef::ExponentialHistogram(histogram) => histogram.count,
+        _ => 0,
+    }
 }

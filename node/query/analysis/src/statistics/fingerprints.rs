@@ -54,10 +54,20 @@ pub struct Fingerprints {
     pub(super) minutes: BTreeMap<Minute, Fingerprint>,
     /// The highest floor of any storage node, in Unix nanoseconds. Earlier minutes have lost some of their rows to retention
     /// or tail sampling, even if other nodes still have theirs.
-    pub(super) floor_unix_nano: u64,
+    pub floor_unix_nano: u64,
 }
 
 impl Fingerprints {
+    /// Returns whether no row affects the requested minutes.
+    pub fn is_empty(&self) -> bool {
+        self.minutes.is_empty()
+    }
+
+    /// Returns the fingerprint of a requested minute.
+    pub(super) fn hash(&self, minute: Minute) -> u64 {
+        self.minutes.get(&minute).map_or(0, |of| of.hash)
+    }
+
     /// Returns each minute that has rows, with a fingerprint that other minutes do not affect.
     pub fn of_rows(&self) -> Vec<(Minute, u64)> {
         self.minutes.iter().filter(|(_, of)| of.has_rows).map(|(minute, of)| (*minute, of.own_hash)).collect()

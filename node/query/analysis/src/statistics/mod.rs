@@ -12,6 +12,7 @@ pub mod fingerprints;
 pub mod checkpoints;
 pub mod series;
 pub mod counts;
+pub mod revisions;
 pub mod zeros;
 pub mod overflow;
 pub mod summary;
@@ -21,6 +22,8 @@ mod test_models;
 mod tests;
 #[cfg(test)]
 mod graph_tests;
+#[cfg(test)]
+mod revision_tests;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -57,6 +60,15 @@ impl Minute {
 
     pub fn window(self) -> Window {
         Window::of(self.start_unix_nano())
+    }
+
+    fn overlaps(self, time_unix_nano: &Range<u64>) -> bool {
+        time_unix_nano.start.max(self.start_unix_nano()) < time_unix_nano.end.min(self.end_unix_nano())
+    }
+
+    /// Returns the event times of the rows that can affect the aggregates of this minute.
+    fn influencing(self) -> Range<u64> {
+        influencing(&(self.start_unix_nano()..self.end_unix_nano()))
     }
 }
 

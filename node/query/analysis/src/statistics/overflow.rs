@@ -1,7 +1,7 @@
 //! Limits the services and span names of the statistics, while their totals stay exact.
 //!
-//! A stored count never decreases, so a span must not move between its own series and the overflow series when its minute
-//! is computed again. The names of a window are therefore those that it has stored ([`StoredNamesRequest`]), plus new ones
+//! The limits apply to all minutes of a window together, whichever are computed again. The names of a window are therefore
+//! those that it has stored ([`StoredNamesRequest`]), plus new ones
 //! until there is no room. If the new ones do not all fit, those that appear first are selected ([`FirstNamesRequest`]),
 //! which gives the same result on any front and replica.
 
@@ -73,9 +73,8 @@ impl SelectSeries for NameCollector<'_> {
     }
 
     fn matches(&mut self, series: &Series) -> bool {
-        let has_metric = |measure: &&Measure| measure.metrics().iter().any(|of| of.0 == &*series.metric.name);
-        if let Some(&measure) =
-            Measure::of(self.signal).iter().find(has_metric).filter(|_| self.own.matches(series))
+        if let Some((measure, _)) =
+            Measure::of_metric(self.signal, &series.metric.name).filter(|_| self.own.matches(series))
         {
             let key = measure.key_of(series);
             key.names().for_each(|(service, name)| self.names.insert(service, name));

@@ -1,8 +1,6 @@
 //! Stores aggregates as metrics with the names and labels of Tempo's metrics generator, and reads them back.
 //!
-//! A minute is one delta point per series. Rows are only added, so a later computation of a minute has counts that are
-//! at least as high, and the store keeps the point with the highest count (PROTOCOL, failure 14). Writes are therefore
-//! idempotent, and may come from any number of fronts in any order.
+//! A minute is one delta point per series. A later computation of the minute [replaces](super::revisions) its points.
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Not, Range};
@@ -10,7 +8,7 @@ use std::sync::Arc;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::{
-    MetricKind, MetricRow, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant,
+    MetricKind, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant,
 };
 use oteld_columnar::scan::{PointProjection, SeriesSamples, ValueRef};
 use oteld_promql::rollup::sum_deltas;
@@ -60,6 +58,18 @@ impl Measure {
             Signal::Logs => &[Measure::ErrorLogs],
             Signal::Metrics => &[],
         }
+    }
+
+    /// Returns the measure of a metric that is computed from `signal`, and its index among [`Measure::metrics`].
+    pub(super) fn of_metric(signal: Signal, name: &str) -> Option<(Measure, usize)> {
+        Measure::of(signal).iter().find_map(|measure| {
+            Some((*measure, measure.metrics().iter().position(|metric| metric.0 == name)?))
+        })
+    }
+
+    /// Returns whether the keys of this measure together count each row that the statistics are computed from once.
+    pub(super) fn counts_rows(self) -> bool {
+        matches!(self, Measure::Spans | Measure::ErrorLogs)
     }
 
     /// Returns the names of a key's labels.
@@ -134,22 +144,9 @@ pub(super) fn metric_names(signal: Signal) -> Vec<&'static str> {
     Measure::of(signal).iter().flat_map(|measure| measure.metrics()).map(|metric| metric.0).collect()
 }
 
-impl Aggregates {
-    /// Converts aggregates by minute to points.
-    pub fn into_rows(self, tenant: &Tenant) -> impl Iterator<Item = MetricRow> + use<> {
-        let tenant = tenant.clone();
-        self.0.into_iter().flat_map(move |(key, minutes)| {
-            let mut rows = Vec::new();
-            for metric in key.measure.metrics() {
-                let series = key.series(&tenant, *metric);
-                rows.extend(minutes.iter().map(|(minute, of)| MetricRow {
-                    series: series.clone(),
-                    point: point(metric.2, *minute, of),
-                }));
-            }
-            rows
-        })
-    }
+/// Returns the times of the points of some minutes, in Unix nanoseconds. The point of a minute is at its end.
+pub(super) fn point_times(minutes: &Range<Minute>) -> Range<u64> {
+    minutes.start.start_unix_nano().saturating_add(1)..minutes.end.start_unix_nano().saturating_add(1)
 }
 
 pub(super) fn point(kind: MetricKind, minute: Minute, distribution: &Distribution) -> Point {
@@ -216,8 +213,6 @@ pub fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result<Stored
         Signal::Metrics => &[],
     };
     let names: Vec<&str> = measures.iter().map(|measure| measure.metrics()[0].0).collect();
-    let [start, end] =
-        [request.minutes.start, request.minutes.end].map(|minute| minute.start_unix_nano().saturating_add(1));
     let mut aggregates = Aggregates::default();
     let mut memory = context.budget.reservation();
     let mut keys_max = FOLD_KEYS;
@@ -257,7 +252,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &StoredRequest) -> Result<Stored
             },
         )?;
     }
-    let scope = context.scope(&(start..end));
+    let scope = context.scope(&point_times(&request.minutes));
     let mut result = Ok(());
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut select, &mut |samples| {
         result = add(samples.series, request.total(&samples));

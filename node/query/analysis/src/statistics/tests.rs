@@ -17,7 +17,6 @@ use super::super::admission::{AdmittedNames, OVERFLOW, SERVICE_NAMES_MAX, SERVIC
 use super::super::tests::{in_memory, log, run, stream};
 use super::checkpoints::{Checkpoint, Checkpoints, CheckpointsRequest, due_times};
 use super::compute::ComputeRequest;
-use super::counts::Counts;
 use super::fingerprints::{Fingerprints, FingerprintsRequest};
 use super::overflow::{FirstNamesRequest, StoredNamesRequest};
 use super::series::{INTERNAL_ROOT_CALLS, SPAN_CALLS, SPAN_DURATION, StoredRequest};
@@ -32,14 +31,14 @@ use super::{checkpoints, compute, counts, fingerprints, overflow, series, zeros}
 
 const CACHE_BYTES: u64 = 8 << 20;
 
-fn fingerprint_uncached(
+pub(super) fn fingerprint_uncached(
     context: &LeafContext<'_>,
     request: &FingerprintsRequest,
 ) -> Result<Fingerprints, QueryError> {
     fingerprints::leaf(context, request, &fingerprints::FingerprintCache::new(CACHE_BYTES))
 }
 
-fn count_uncached(
+pub(super) fn count_uncached(
     context: &LeafContext<'_>,
     request: &counts::CountsRequest,
 ) -> Result<counts::Counts, QueryError> {
@@ -105,7 +104,7 @@ fn fingerprints(scan: &dyn Scan) -> Fingerprints {
 
 /// Returns zeros and aggregates in the order in which a [`RowSet`] prefers the aggregates, as a store does.
 fn all_points(zero_rows: &[MetricRow], aggregates: &Aggregates) -> Vec<MetricRow> {
-    zero_rows.iter().cloned().chain(aggregates.clone().into_rows(&Tenant::default())).collect()
+    zero_rows.iter().cloned().chain(aggregates.clone().into_first_update().into_rows(&Tenant::default())).collect()
 }
 
 /// Returns the zeros that the owner of a window adds to `points`, if the minutes before `end` are finished.
@@ -177,7 +176,7 @@ proptest! {
             let current = fingerprints(&spans);
             let outdated = checkpoints.outdated(&current);
             let computed = compute(&spans, signal, outdated.clone(), true);
-            let counts = Counts::of(&computed);
+            let counts = computed.clone().into_first_update().counts();
             for (key, minutes) in computed.0 {
                 for (minute, new) in minutes {
                     let old = stored.0.entry(key.clone()).or_default().insert(minute, new.clone());
@@ -233,7 +232,7 @@ proptest! {
         let signal = Signal::Traces;
         let rows = random_spans(&random, 12);
         let points = |aggregates: Aggregates| {
-            BTreeMap::from_iter(aggregates.into_rows(&tenant).map(|row| ((row.series.id, row.point.time_unix_nano), row)))
+            BTreeMap::from_iter(aggregates.into_first_update().into_rows(&tenant).map(|row| ((row.series.id, row.point.time_unix_nano), row)))
         };
         let early = in_memory([Rows::Traces(rows.iter().step_by(2).cloned().collect())]);
         let early = points(compute(&early, signal, all_minutes(), true));
@@ -241,7 +240,7 @@ proptest! {
         let current = fingerprints(&spans);
         let minutes = Vec::from_iter(Checkpoints::default().outdated(&current));
         let aggregates = compute(&spans, signal, all_minutes(), true);
-        let mut written = Checkpoints::of_minutes(&minutes, &current, &Counts::of(&aggregates), SECOND_NANOS);
+        let mut written = Checkpoints::of_minutes(&minutes, &current, &aggregates.clone().into_first_update().counts(), SECOND_NANOS);
         for same in minutes.chunk_by(|a, b| a.window() == b.window()) {
             written.windows.insert(same[0].window(), Checkpoint::of_window(SECOND_NANOS, Some(same.len())));
         }
@@ -411,7 +410,7 @@ fn merged<Q: Clone, R: Merge + Serialize + DeserializeOwned>(
 /// Computes a minute as a front does, given the stored aggregates.
 pub(super) fn compute_within_limits(leaves: &[RowSet], stored: &Aggregates, minute: Minute) -> Aggregates {
     let signal = Signal::Traces;
-    let points = in_memory([Rows::Metrics(stored.clone().into_rows(&Tenant::default()).collect())]);
+    let points = in_memory([Rows::Metrics(stored.clone().into_first_update().into_rows(&Tenant::default()).collect())]);
     let mut names =
         run(&points, overflow::stored_names, StoredNamesRequest { signal, window: minute.window() });
     let request = ComputeRequest {
@@ -518,7 +517,7 @@ fn long_ranges_keep_the_totals_and_the_frequent_names() {
         rows.extend((0..2).map(|_| root_span(random, "careless", &format!("cart {batch}"), 1)));
         rows.iter_mut().for_each(|row| row.span.status_code = 0);
         let aggregates = compute(&in_memory([Rows::Traces(rows)]), signal, all_minutes(), true);
-        points.add(&tenant, Shard(0), Rows::Metrics(aggregates.into_rows(&tenant).collect()));
+        points.add(&tenant, Shard(0), Rows::Metrics(aggregates.into_first_update().into_rows(&tenant).collect()));
     }
     let request = StoredRequest {
         signal,

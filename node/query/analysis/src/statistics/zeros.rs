@@ -15,7 +15,7 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::SETTLE_NANOS;
-use super::series::{SCOPE, point};
+use super::series::{SCOPE, point, point_times};
 use super::{Distribution, Key, Measure, Minute, STATUS_ERROR};
 
 /// A counter gets zeros for this many minutes after its last event, like a series of Tempo's metrics generator.
@@ -88,9 +88,7 @@ pub(super) fn scan_counters(
     let with_counter = |measure: &Measure| Some((*measure, measure.counter()?.0));
     let (measures, names): (Vec<Measure>, Vec<&str>) =
         Measure::of(signal).iter().filter_map(with_counter).unzip();
-    // The point of a minute is at its end.
-    let [start, end] = [minutes.start, minutes.end].map(|minute| minute.start_unix_nano().saturating_add(1));
-    let scope = context.scope(&(start..end));
+    let scope = context.scope(&point_times(&minutes));
     let mut select = OwnSeries { scope: SCOPE, metrics: &names };
     let mut result = Ok(());
     context.scan.samples(&scope, context.budget, PointProjection::Values, &mut select, &mut |samples| {

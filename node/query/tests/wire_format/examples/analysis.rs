@@ -15,6 +15,7 @@ use oteld_query::analysis::statistics::compute::ComputeRequest;
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::analysis::statistics::links::{LinkedCallsRequest, LinksRequest};
 use oteld_query::analysis::statistics::overflow::{FirstNamesRequest, StoredNamesRequest};
+use oteld_query::analysis::statistics::revisions::StoredPointsRequest;
 use oteld_query::analysis::statistics::series::StoredRequest;
 use oteld_query::analysis::statistics::zeros::ActivityRequest;
 
@@ -81,6 +82,7 @@ pub(super) fn statistics(fixture: &Fixture) -> Vec<Example> {
         ("statistics-stored-names", stored_names.into()),
         ("statistics-first-names", FirstNamesRequest(compute_request()).into()),
         ("statistics-stored", stored.into()),
+        ("statistics-stored-points", StoredPointsRequest { signal, minutes: [first].into() }.into()),
         ("statistics-activity", ActivityRequest { signal, window: window() }.into()),
     ]
 }

@@ -1,0 +1,124 @@
+//! The deletion requests that the service statistics have yet to follow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use oteld_cluster::state::{ClusterState, Feature};
+use oteld_columnar::model::{Signal, Tenant, Window};
+use oteld_query::analysis::statistics::checkpoints::{Checkpoints, SETTLE_NANOS};
+use oteld_query::analysis::statistics::influencing;
+use oteld_query::versions::SourceVersions;
+use oteld_types::tombstone::{DAY_NANOS, Tombstone, intersection};
+
+use super::schedule::TenantListing;
+use crate::admin::backup::ancestors;
+
+/// How long a deletion counts as recent. Each new owner of a window checks it again until then.
+const RECENT_NANOS: u64 = 7 * DAY_NANOS;
+
+/// The recent deletion requests of one signal, lifted or not.
+pub(super) struct RecentDeletions {
+    state: Arc<ClusterState>,
+    signal: Signal,
+    since_unix_nano: u64,
+}
+
+/// Returns the time from which a check of a window reflects a deletion, in Unix nanoseconds.
+fn due_unix_nano(tombstone: &Tombstone) -> u64 {
+    tombstone.created_unix_nano.saturating_add(SETTLE_NANOS)
+}
+
+impl RecentDeletions {
+    pub(super) fn new(state: Arc<ClusterState>, signal: Signal, now_unix_nano: u64) -> Self {
+        // A deletion that is older than the cluster was restored, and does not explain the rows that the restore omitted.
+        let created_unix_nano = if ancestors(&state).is_empty() { 0 } else { state.created_unix_nano };
+        let mut since_unix_nano = now_unix_nano.saturating_sub(RECENT_NANOS).max(created_unix_nano);
+        if !state.supports(Feature::StatisticsRevisions) {
+            since_unix_nano = u64::MAX;
+        }
+        RecentDeletions { state, signal, since_unix_nano }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Tombstone> {
+        self.state.tombstones.list.iter().filter(|of| {
+            of.deletion.signal == self.signal
+                && of.deletion.is_request()
+                && of.created_unix_nano >= self.since_unix_nano
+        })
+    }
+
+    fn of_tenant(&self, tenant: &Tenant) -> impl Iterator<Item = &Tombstone> {
+        self.all().filter(move |of| *of.deletion.tenant == *tenant.0)
+    }
+
+    pub(super) fn has_any(&self, tenant: &Tenant) -> bool {
+        self.of_tenant(tenant).next().is_some()
+    }
+
+    /// Lists the tenants that have a deletion, as if they had written rows at its time.
+    pub(super) fn count_as_writes(&self, listing: &mut TenantListing) {
+        for tombstone in self.all() {
+            let written = listing.write_times.entry(tombstone.deletion.tenant.clone()).or_default();
+            *written = tombstone.created_unix_nano.max(*written);
+        }
+    }
+
+    /// Sets or advances the due time of each affected window among `windows` and those that are `due` already.
+    pub(super) fn make_due(
+        &self,
+        tenant: &Tenant,
+        windows: impl Iterator<Item = Window>,
+        due: &mut BTreeMap<Window, u64>,
+    ) {
+        let mut remaining = BTreeSet::from_iter(windows.chain(due.keys().copied()));
+        let mut tombstones = Vec::from_iter(self.of_tenant(tenant));
+        tombstones.sort_by_key(|tombstone| tombstone.created_unix_nano);
+        for tombstone in tombstones.into_iter().rev() {
+            let deleted = tombstone.deletion.extent();
+            for window in remaining.extract_if(.., |window| {
+                let rows = influencing(&(window.start_unix_nano()..window.end_unix_nano()));
+                !intersection(&rows, &deleted).is_empty()
+            }) {
+                let time = due.entry(window).or_default();
+                *time = due_unix_nano(tombstone).max(*time);
+            }
+        }
+    }
+
+    /// Returns the deletions within a time range that the last complete check of its first window may not reflect.
+    pub(super) fn pending(
+        &self,
+        tenant: &Tenant,
+        time_unix_nano: &Range<u64>,
+        checkpoints: &Checkpoints,
+    ) -> Vec<PendingDeletion> {
+        let last = checkpoints.windows.get(&Window::of(time_unix_nano.start));
+        let mut pending = Vec::new();
+        for tombstone in self.of_tenant(tenant) {
+            let time_unix_nano = intersection(&tombstone.deletion.extent(), time_unix_nano);
+            if !time_unix_nano.is_empty() && !last.is_some_and(|last| last.is_final(due_unix_nano(tombstone))) {
+                let lift_unix_nano = tombstone.lifted_unix_nano();
+                pending.push(PendingDeletion { time_unix_nano, lift_unix_nano });
+            }
+        }
+        pending
+    }
+}
+
+pub(super) struct PendingDeletion {
+    pub time_unix_nano: Range<u64>,
+    pub lift_unix_nano: Option<u64>,
+}
+
+impl PendingDeletion {
+    /// Discards the checkpoints of the minutes whose deleted rows may have been written again.
+    pub(super) fn discard_rewritten(&self, SourceVersions(sources): &SourceVersions, checkpoints: &mut Checkpoints) {
+        let Some(lift_unix_nano) = self.lift_unix_nano else { return };
+        // The times are from different clocks.
+        for source in sources.iter().filter(|of| of.modified_unix_nano.saturating_add(SETTLE_NANOS) >= lift_unix_nano) {
+            let written = source.first_unix_nano..source.last_unix_nano.saturating_add(1);
+            checkpoints.discard_before_lift(&intersection(&written, &self.time_unix_nano), lift_unix_nano);
+        }
+    }
+}
