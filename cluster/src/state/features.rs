@@ -26,6 +26,8 @@ pub enum Feature {
     StatisticsZeros,
     /// Enables the revisions of the service statistics, which the previous release would take for HA replicas.
     StatisticsRevisions,
+    /// Enables the tombstones of copied text, and the leaf requests that find it.
+    ErasedCopies,
     /// Enables the stored statistics of internal root spans, which the previous release would miss when it verifies them.
     InternalRootStatistics,
     /// Enables the leaf requests that join exception records to their spans, and TraceQL's `any()`.
@@ -65,7 +67,7 @@ impl Feature {
     pub fn level(self) -> u32 {
         match self {
             Feature::RetentionNotices => 3,
-            Feature::StatisticsRevisions => 3,
+            Feature::StatisticsRevisions | Feature::ErasedCopies => 3,
             Feature::DeletionPlans
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros

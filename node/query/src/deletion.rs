@@ -14,6 +14,7 @@ use oteld_columnar::scan::{
     BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope,
 };
+use oteld_promql::copies::{CopySelection, Holder};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
@@ -65,10 +66,11 @@ fn accepted_limits() -> Limits {
     Limits { query_length_max: usize::MAX, ..Limits::default() }
 }
 
-/// Returns selections that together select what accepted deletions do, regardless of their times.
+/// Returns selections that together select what the accepted deletions of operators do, regardless of their times.
 fn union(deletions: &[&Deletion]) -> Result<Vec<Selection>, QueryError> {
     let limits = &accepted_limits();
-    Selection::union(deletions.iter().map(|deletion| selection(deletion, limits)).collect::<Result<_, _>>()?)
+    let deletions = deletions.iter().filter(|deletion| Holder::of_deletion(deletion).is_none());
+    Selection::union(deletions.map(|deletion| selection(deletion, limits)).collect::<Result<_, _>>()?)
 }
 
 /// A sign that a query selects more than its author meant, as it does if a shell variable in it was not set.
@@ -114,6 +116,9 @@ pub fn match_rows(
     let limits = &accepted_limits();
     let context =
         &LeafContext { scan, tenant: scope.tenant.clone(), shards: scope.shards.clone(), budget, limits };
+    for copies in deletions.iter().filter_map(|deletion| CopySelection::of_deletion(deletion)) {
+        sink.add_series(&mut &copies)?;
+    }
     let run = |selection: Selection| match selection {
         Selection::Series(series) => Ok(series.each_selector(&mut |select| sink.add_series(select))?),
         other => {

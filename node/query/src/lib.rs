@@ -49,6 +49,7 @@ pub mod search;
 pub mod semi_join;
 mod selection;
 pub mod deletion;
+pub mod copy_search;
 pub mod export;
 pub mod usage;
 pub mod result_cache;

@@ -7,6 +7,7 @@ use oteld_query::promql::{LOOKBACK_MS, Labels, STALE, Sample};
 use oteld_query::template::alert::Context;
 use oteld_query::{QueryError, QueryErrorKind};
 
+use crate::erasure::Erasures;
 use crate::expand::{expand, template_value};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
 use crate::series::{self, Output};
@@ -171,6 +172,15 @@ impl<B: Backend> Evaluator<B> {
         // Rules that were removed from the group must not leave their series open.
         self.end_series(|key| !rules.contains_key(key), tick.query_ms).await;
         GroupState { time_ms, rules }
+    }
+
+    /// Forgets the open series of the rules that have an alert with erased text, because a stale marker would repeat it.
+    /// The next evaluation recovers the other series from its previous state.
+    pub fn erase(&mut self, erasures: &Erasures) {
+        self.open_series.retain(|_, open| {
+            let mut alerts = open.iter().filter(|labels| labels.get("__name__") == series::FOR_STATE);
+            alerts.all(|labels| erasures.of_alert(labels, i64::MIN).is_none())
+        });
     }
 
     /// Ends all series of a group that was deleted at `time_ms`.

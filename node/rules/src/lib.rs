@@ -15,9 +15,11 @@ mod expand;
 mod series;
 mod state;
 mod history;
+mod erasure;
 pub mod notification;
 
 pub use anomalies::{ANOMALY_EXPRESSION, ANOMALY_METRIC, anomaly_group};
+pub use erasure::{Erasure, Erasures};
 pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
 pub use file::{Diagnostic, RuleFile, parse};
 pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode};

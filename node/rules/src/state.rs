@@ -9,6 +9,7 @@ use oteld_query::promql::Labels;
 use oteld_query::{QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
+use crate::erasure::Erasures;
 use crate::group::{Rule, RuleKey};
 
 /// How long a resolution is resent. Alertmanager ignores one that is ahead of its clock.
@@ -132,6 +133,13 @@ impl GroupState {
         }
     }
 
+    /// Drops the alerts with erased text. They get no resolution, which would repeat it.
+    pub fn erase(&mut self, erasures: &Erasures) {
+        for rule in self.rules.values_mut() {
+            rule.erase(erasures);
+        }
+    }
+
     /// Adopts the rules that `older` has evaluated successfully more recently. The newest state alone is not enough: a front
     /// behind a network partition keeps producing failed evaluations with outdated alerts.
     pub fn merge(&mut self, older: &GroupState) {
@@ -177,6 +185,10 @@ impl RuleState {
     pub(crate) fn may_lack_until_ms(&self, fired_ms: i64) -> i64 {
         self.started_at_ms
             .map_or(i64::MAX, |started_ms| started_ms + RECOVERY_MS_MAX.min(started_ms - fired_ms))
+    }
+
+    pub(crate) fn erase(&mut self, erasures: &Erasures) {
+        self.alerts.retain(|labels, alert| erasures.of_alert(labels, alert.active_at_ms).is_none());
     }
 
     /// Records whether data was unavailable at `time_ms`.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use oteld_cluster::command::Command;
 use tokio::time::{Instant, sleep};
 
+use super::copies::companions_of;
 use super::refusal::Refusal;
 use super::{Deletions, STATUS_POLL, STATUS_TIMEOUT, have_fronts_applied, status};
 use crate::admin::topology::AdminError;
@@ -12,11 +13,15 @@ use crate::admin::verdict::ClusterReport;
 
 impl Deletions {
     /// Lifts all of `ids`, or none. Repeating the call completes an interrupted lift.
-    pub(super) async fn lift(&self, ids: BTreeSet<u64>) -> Result<(), AdminError> {
+    pub(super) async fn lift(&self, mut ids: BTreeSet<u64>) -> Result<(), AdminError> {
         self.gatherer.latest_state().await?;
         let unix_nano = self.gatherer.agreed_now().await?;
         let report = self.gatherer.gather().await;
         ids.iter().try_for_each(|id| check(&report, *id))?;
+        let tombstones = &report.state.tombstones;
+        let lifted = tombstones.list.iter().filter(|of| ids.contains(&of.id));
+        let companions = Vec::from_iter(lifted.flat_map(|of| companions_of(tombstones, of)).map(|of| of.id));
+        ids.extend(companions);
 
         // A store that still applied a tombstone would delete the new rows, so the fronts accept them last.
         let revision = self.commit_revision(Command::BeginLift { ids: ids.clone(), unix_nano }).await?;
@@ -54,7 +59,7 @@ impl Deletions {
 }
 
 /// Refuses to lift a tombstone while a store may have its rows, or a front may write them.
-fn check(report: &ClusterReport, id: u64) -> Result<(), Refusal> {
+pub(super) fn check(report: &ClusterReport, id: u64) -> Result<(), Refusal> {
     let tombstone = report.state.tombstones.list.iter().find(|of| of.id == id && of.deletion.is_request());
     let tombstone = tombstone.ok_or(Refusal::NoSuchRequest(id))?;
     if tombstone.lift.is_some() {

@@ -1,6 +1,7 @@
 //! Plans and commits deletions by query, and reports their progress (`docs/design/retention.md`).
 
 mod compatible;
+mod copies;
 pub(crate) mod http;
 mod lift;
 mod plan;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oteld_api::admin::deletion::DeletionStatus;
-use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::command::Rejected;
 use oteld_cluster::handle::ProposeError;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_types::tombstone::{Tombstone, intersection};
@@ -21,6 +22,7 @@ use crate::admin::gather::Gatherer;
 use crate::admin::topology::AdminError;
 use crate::admin::verdict::ClusterReport;
 use crate::read::leaf_client::ReadState;
+pub(crate) use copies::evict_deleted_series;
 use plan::Plan;
 
 /// How long a request waits for the nodes to apply a change of the tombstones, and how often it asks them.
@@ -49,8 +51,7 @@ impl Deletions {
     /// Commits a tombstone, and waits until every read quorum knows it (PROTOCOL, D1). Returns its id.
     async fn commit(&self, plan: &Plan) -> Result<u64, AdminError> {
         let deletion = plan.deletion();
-        let created_unix_nano = plan.now_unix_nano();
-        let command = Command::AddTombstone { deletion: deletion.clone().into(), created_unix_nano };
+        let command = self.command(plan).await?;
         match self.gatherer.meta.propose(command).await {
             Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
                 return Err(AdminError::Invalid(reason));
@@ -89,7 +90,8 @@ impl Deletions {
 
     async fn statuses(&self) -> Vec<DeletionStatus> {
         let report = self.gatherer.gather().await;
-        report.state.tombstones.list.iter().map(|tombstone| status(&report, tombstone)).collect()
+        let of_operators = report.state.tombstones.list.iter().filter(|of| !copies::is_companion(of));
+        of_operators.map(|tombstone| status(&report, tombstone)).collect()
     }
 }
 
@@ -98,10 +100,8 @@ fn have_fronts_applied(report: &ClusterReport, revision: u64) -> bool {
     report.own.values().filter_map(|own| own.front_tombstone_revision).all(|applied| applied >= revision)
 }
 
-fn status(
-    report: &ClusterReport,
-    Tombstone { id, created_unix_nano, deletion, lift }: &Tombstone,
-) -> DeletionStatus {
+fn status(report: &ClusterReport, tombstone: &Tombstone) -> DeletionStatus {
+    let Tombstone { id, created_unix_nano, deletion, lift } = tombstone;
     let in_force = deletion.range_at(report.state.tombstones.version.time_unix_nano);
     let range = intersection(&in_force, &deletion.time_unix_nano);
     let mut status = DeletionStatus {
@@ -137,5 +137,6 @@ fn status(
             status.pending_nodes.push(node.name.clone());
         }
     }
+    copies::add_progress(report, tombstone, &mut status);
     status
 }

@@ -8,6 +8,7 @@ use oteld_cluster::state::{ClusterState, Feature};
 use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_query::analysis::statistics::checkpoints::{Checkpoints, SETTLE_NANOS};
 use oteld_query::analysis::statistics::influencing;
+use oteld_query::promql::copies::Holder;
 use oteld_query::versions::SourceVersions;
 use oteld_types::tombstone::{DAY_NANOS, Tombstone, intersection};
 
@@ -17,16 +18,21 @@ use crate::admin::backup::ancestors;
 /// How long a deletion counts as recent. Each new owner of a window checks it again until then.
 const RECENT_NANOS: u64 = 7 * DAY_NANOS;
 
-/// The recent deletion requests of one signal, lifted or not.
+/// The recent deletion requests of one signal, and those that erase copies from its statistics, lifted or not.
 pub(super) struct RecentDeletions {
     state: Arc<ClusterState>,
     signal: Signal,
     since_unix_nano: u64,
 }
 
+/// Returns the time at which a deletion was made or lifted, in Unix nanoseconds.
+fn changed_unix_nano(tombstone: &Tombstone) -> u64 {
+    tombstone.created_unix_nano.max(tombstone.lifted_unix_nano().unwrap_or(0))
+}
+
 /// Returns the time from which a check of a window reflects a deletion, in Unix nanoseconds.
 fn due_unix_nano(tombstone: &Tombstone) -> u64 {
-    tombstone.created_unix_nano.saturating_add(SETTLE_NANOS)
+    changed_unix_nano(tombstone).saturating_add(SETTLE_NANOS)
 }
 
 impl RecentDeletions {
@@ -42,7 +48,9 @@ impl RecentDeletions {
 
     fn all(&self) -> impl Iterator<Item = &Tombstone> {
         self.state.tombstones.list.iter().filter(|of| {
-            of.deletion.signal == self.signal
+            let holder = Holder::of_deletion(&of.deletion);
+            (of.deletion.signal == self.signal
+                || holder.is_some_and(|holder| holder.sources() == [self.signal]))
                 && of.deletion.is_request()
                 && of.created_unix_nano >= self.since_unix_nano
         })
@@ -50,6 +58,11 @@ impl RecentDeletions {
 
     fn of_tenant(&self, tenant: &Tenant) -> impl Iterator<Item = &Tombstone> {
         self.all().filter(move |of| *of.deletion.tenant == *tenant.0)
+    }
+
+    /// Returns the id of the tenant's latest deletion of copies.
+    pub(super) fn last_erasure(&self, tenant: &Tenant) -> Option<u64> {
+        self.of_tenant(tenant).filter(|of| of.deletion.signal != self.signal).map(|of| of.id).max()
     }
 
     pub(super) fn has_any(&self, tenant: &Tenant) -> bool {
@@ -60,7 +73,7 @@ impl RecentDeletions {
     pub(super) fn count_as_writes(&self, listing: &mut TenantListing) {
         for tombstone in self.all() {
             let written = listing.write_times.entry(tombstone.deletion.tenant.clone()).or_default();
-            *written = tombstone.created_unix_nano.max(*written);
+            *written = changed_unix_nano(tombstone).max(*written);
         }
     }
 
@@ -73,7 +86,7 @@ impl RecentDeletions {
     ) {
         let mut remaining = BTreeSet::from_iter(windows.chain(due.keys().copied()));
         let mut tombstones = Vec::from_iter(self.of_tenant(tenant));
-        tombstones.sort_by_key(|tombstone| tombstone.created_unix_nano);
+        tombstones.sort_by_key(|tombstone| changed_unix_nano(tombstone));
         for tombstone in tombstones.into_iter().rev() {
             let deleted = tombstone.deletion.extent();
             for window in remaining.extract_if(.., |window| {
@@ -97,9 +110,14 @@ impl RecentDeletions {
         let mut pending = Vec::new();
         for tombstone in self.of_tenant(tenant) {
             let time_unix_nano = intersection(&tombstone.deletion.extent(), time_unix_nano);
-            if !time_unix_nano.is_empty() && !last.is_some_and(|last| last.is_final(due_unix_nano(tombstone))) {
-                let lift_unix_nano = tombstone.lifted_unix_nano();
-                pending.push(PendingDeletion { time_unix_nano, lift_unix_nano });
+            if !time_unix_nano.is_empty() && !last.is_some_and(|last| last.is_final(due_unix_nano(tombstone)))
+            {
+                pending.push(PendingDeletion {
+                    time_unix_nano,
+                    has_removed_rows: tombstone.deletion.signal == self.signal,
+                    created_unix_nano: tombstone.created_unix_nano,
+                    lift_unix_nano: tombstone.lifted_unix_nano(),
+                });
             }
         }
         pending
@@ -108,15 +126,25 @@ impl RecentDeletions {
 
 pub(super) struct PendingDeletion {
     pub time_unix_nano: Range<u64>,
+    /// If not set, it has only kept some statistics from being stored.
+    pub has_removed_rows: bool,
+    created_unix_nano: u64,
     pub lift_unix_nano: Option<u64>,
 }
 
 impl PendingDeletion {
-    /// Discards the checkpoints of the minutes whose deleted rows may have been written again.
-    pub(super) fn discard_rewritten(&self, SourceVersions(sources): &SourceVersions, checkpoints: &mut Checkpoints) {
+    /// Discards the checkpoints of the minutes that may have received rows since the deletion, if it is lifted.
+    pub(super) fn discard_rewritten(
+        &self,
+        SourceVersions(sources): &SourceVersions,
+        checkpoints: &mut Checkpoints,
+    ) {
         let Some(lift_unix_nano) = self.lift_unix_nano else { return };
         // The times are from different clocks.
-        for source in sources.iter().filter(|of| of.modified_unix_nano.saturating_add(SETTLE_NANOS) >= lift_unix_nano) {
+        for source in sources
+            .iter()
+            .filter(|of| of.modified_unix_nano.saturating_add(SETTLE_NANOS) >= self.created_unix_nano)
+        {
             let written = source.first_unix_nano..source.last_unix_nano.saturating_add(1);
             checkpoints.discard_before_lift(&intersection(&written, &self.time_unix_nano), lift_unix_nano);
         }

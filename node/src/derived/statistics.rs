@@ -270,7 +270,8 @@ impl StatisticsWriter {
                 deletion.discard_rewritten(&sources, checkpoints);
             }
         }
-        let deleted = Vec::from_iter(deletions.into_iter().map(|deletion| deletion.time_unix_nano));
+        let of_rows = deletions.into_iter().filter(|deletion| deletion.has_removed_rows);
+        let deleted = Vec::from_iter(of_rows.map(|deletion| deletion.time_unix_nano));
         let pruned = checkpoints.before_deletion.clone();
         let losses = Losses { deleted, pruned, floor_unix_nano: fingerprints.floor_unix_nano };
         let outdated = Vec::from_iter(checkpoints.outdated_after(&losses, &fingerprints));
@@ -341,9 +342,7 @@ impl StatisticsWriter {
         let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
         let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
         let mut is_complete = true;
-        while let Some((minute, error)) =
-            self.store_outdated(tenant, signal, &changes, now).await?
-        {
+        while let Some((minute, error)) = self.store_outdated(tenant, signal, &changes, now).await? {
             if error.kind != QueryErrorKind::Limit {
                 return Err(error);
             }
@@ -463,7 +462,15 @@ impl StatisticsWriter {
             let minutes = BTreeSet::from_iter(minutes.iter().copied());
             stored = self.data.query(tenant, StoredPointsRequest { signal, minutes }).await?;
         }
-        let update = stored.revise(self.compute(tenant, signal, minutes).await?, losses);
+        let aggregates = loop {
+            // The deletion of erased names may be lifted before a slow computation has written them.
+            let erasure = self.recent_deletions(signal).last_erasure(tenant);
+            let aggregates = self.compute(tenant, signal, minutes).await?;
+            if self.recent_deletions(signal).last_erasure(tenant) == erasure {
+                break aggregates;
+            }
+        };
+        let update = stored.revise(aggregates, losses);
         let counts = update.counts();
         self.write_in_parts(tenant, update.into_rows(tenant)).await?;
         self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);

@@ -52,6 +52,8 @@ pub struct OwnStatus {
     pub erasure: ErasureStatus,
     /// The revision of the tombstones that this front applies to writes; `None` without that role.
     pub front_tombstone_revision: Option<u64>,
+    /// The greatest id of a tombstone whose text this front has removed from its alerts and from the file of the ledgers.
+    pub erased_alerts_id: u64,
     /// Throughput of the node's last segment transfer from a peer.
     pub copy_bytes_per_second: Option<u64>,
     /// True while the store may lack rows that a majority of a shard's replicas has.

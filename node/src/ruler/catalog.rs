@@ -1,11 +1,13 @@
-//! The rule groups, destinations and silences of all tenants, decoded from the cluster metadata.
+//! The rule groups, destinations, silences and erased texts of all tenants, decoded from the cluster metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_cluster::state::{AlertingItems, AlertingKey, AlertingKind, ClusterState, RuleFiles};
+use oteld_query::promql::copies::{CopySelection, Holder};
 use oteld_rules::notification::{Policy, Route, Silence};
-use oteld_rules::{Group, anomaly_group};
+use oteld_rules::{Erasure, Erasures, Group, anomaly_group};
+use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -36,6 +38,9 @@ pub(crate) struct Catalog {
     pub(super) rules: BTreeSet<(String, u64)>,
     /// By tenant.
     pub(super) policies: BTreeMap<String, Arc<Policy>>,
+    pub(super) erasures: BTreeMap<String, Erasures>,
+    /// The greatest id of the tombstones from which `erasures` stem; 0 if there is none.
+    pub(super) erasure_id: u64,
 }
 
 impl Catalog {
@@ -46,6 +51,9 @@ impl Catalog {
             policies: decode_policies(&metadata.alerting_items),
             ..Catalog::default()
         };
+        for tombstone in erasures_of_alerts(metadata) {
+            catalog.add_erasure(tombstone);
+        }
         for ((tenant, file), content) in &metadata.rule_files {
             let decoded = oteld_rules::decode(content).inspect_err(
                 |error| error!(%error, tenant, file, "cannot decode a rule file; load it again"),
@@ -66,9 +74,21 @@ impl Catalog {
         self.groups.insert(id, Arc::new(group));
     }
 
+    fn add_erasure(&mut self, Tombstone { id, created_unix_nano, deletion, .. }: &Tombstone) {
+        let erasure = Erasure {
+            until_ms: (deletion.time_unix_nano.end / 1_000_000) as i64,
+            deleted_at_ms: (created_unix_nano / 1_000_000) as i64,
+        };
+        let hashes = CopySelection::of_deletion(deletion).into_iter().flat_map(|copies| copies.hashes);
+        self.erasures.entry(deletion.tenant.clone()).or_default().add(hashes, erasure);
+        self.erasure_id = *id;
+    }
+
     /// Returns whether `metadata` would give the same catalog.
     pub(super) fn is_of(&self, metadata: &ClusterState) -> bool {
-        self.rule_files == metadata.rule_files && self.alerting_items == metadata.alerting_items
+        self.rule_files == metadata.rule_files
+            && self.alerting_items == metadata.alerting_items
+            && self.erasure_id == erasures_of_alerts(metadata).next_back().map_or(0, |tombstone| tombstone.id)
     }
 
     pub(crate) fn policy(&self, tenant: &str) -> Arc<Policy> {
@@ -84,6 +104,11 @@ impl Catalog {
         let first = GroupId { tenant: tenant.to_owned(), ..GroupId::default() };
         self.groups.range(first..).take_while(move |(id, _)| id.tenant == tenant)
     }
+}
+
+/// Yields the tombstones that erase text from alerts. A lifted one still applies to the ledger of a front that was down.
+fn erasures_of_alerts(metadata: &ClusterState) -> impl DoubleEndedIterator<Item = &Tombstone> {
+    metadata.tombstones.list.iter().filter(|of| Holder::of_deletion(&of.deletion) == Some(Holder::Alerts))
 }
 
 fn decode_policies(items: &AlertingItems) -> BTreeMap<String, Arc<Policy>> {

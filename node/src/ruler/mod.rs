@@ -21,6 +21,7 @@ mod metrics;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -70,6 +71,7 @@ pub struct Ruler {
     ledger_path: PathBuf,
     /// The sequence of `ledgers` that the file has.
     saved_ledgers: watch::Sender<u64>,
+    saved_erasure_id: AtomicU64,
     clues: ClueCache,
     transport: Transport,
     counters: Counters,
@@ -107,6 +109,7 @@ impl Ruler {
             ledgers: watch::Sender::default(),
             ledger_path: config.node.data_dir.join("notifications"),
             saved_ledgers: watch::Sender::default(),
+            saved_erasure_id: AtomicU64::default(),
             clues: ClueCache::default(),
             transport: Transport::new(&env, rules)?,
             counters: Counters::default(),

@@ -81,7 +81,7 @@ impl Ruler {
                 move || Vec::from_iter(states.iter().map(|state| rmp_serde::from_slice::<Snapshot>(state)));
             for decoded in self.env.tasks.blocking(decode).await {
                 match decoded {
-                    Ok(snapshot) => self.states.send_modify(|table| table.merge(snapshot, self.now_ms())),
+                    Ok(snapshot) => self.store_state(snapshot),
                     Err(error) => warn!(%error, peer = node.name, "cannot decode the state of a rule group"),
                 }
             }

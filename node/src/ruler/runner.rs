@@ -36,6 +36,10 @@ impl Ruler {
                 let catalog = Arc::new(self.env.tasks.blocking(move || Catalog::decode(&metadata)).await);
                 self.states.send_modify(|table| table.retain(&previous, self.now_ms()));
                 self.catalog.send_replace(catalog.clone());
+                if catalog.erasure_id != previous.erasure_id {
+                    self.states.send_modify(|table| table.erase(&catalog));
+                    self.erase_ledgers(&catalog);
+                }
                 tasks.retain(|id, _| catalog.groups.contains_key(id));
                 for (id, group) in &catalog.groups {
                     let task = tasks.entry(id.clone()).or_insert_with(|| {
@@ -52,6 +56,17 @@ impl Ruler {
                 return;
             }
         }
+    }
+
+    /// Merges the state of a group into the table, without the alerts that have erased text.
+    pub(super) fn store_state(&self, mut snapshot: Snapshot) {
+        self.states.send_modify(|table| {
+            // A catalog that was read before the lock could miss an erasure that the table has already applied.
+            if let Some(erasures) = self.catalog().erasures.get(&snapshot.id.tenant) {
+                snapshot.state.erase(erasures);
+            }
+            table.merge(snapshot, self.now_ms());
+        });
     }
 
     pub(super) fn interval_ms(&self, group: &Group) -> i64 {
@@ -102,11 +117,14 @@ impl GroupTask {
                 () = sleep_ms(schedule.next(now_ms) - ruler.now_ms()) => {}
             }
         }
-        if let Some(evaluator) = self.evaluator {
+        if let Some(mut evaluator) = self.evaluator {
             // The operator may be about to load the same rules under another name.
             let deleted_ms = ruler.now_ms();
             let interval_ms = ruler.interval_ms(&definition.borrow());
             sleep(Duration::from_millis(2 * interval_ms as u64)).await;
+            if let Some(erasures) = ruler.catalog().erasures.get(&self.id.tenant) {
+                evaluator.erase(erasures);
+            }
             Box::pin(evaluator.close(deleted_ms)).await;
         }
     }
@@ -139,6 +157,10 @@ impl GroupTask {
         let previous = previous.unwrap_or_default();
         let incomplete = ruler.incomplete_metrics(&id.tenant);
         let mut state = previous.state.clone();
+        if let Some(erasures) = ruler.catalog().erasures.get(&id.tenant) {
+            state.erase(erasures);
+            evaluator.erase(erasures);
+        }
         let mut missed = last_ms.map_or(1, |last_ms| schedule.count(last_ms, now_ms));
         while !due.is_empty() {
             state = evaluator.evaluate(group, state, due.remove(0), &incomplete).await;
@@ -160,7 +182,7 @@ impl GroupTask {
             is_own: true,
             ..Snapshot::default()
         };
-        ruler.states.send_modify(|table| table.merge(snapshot, ruler.now_ms()));
+        ruler.store_state(snapshot);
     }
 }
 

@@ -123,6 +123,15 @@ impl StateTable {
         changes
     }
 
+    /// Drops the alerts that have erased text.
+    pub(super) fn erase(&mut self, catalog: &Catalog) {
+        for (id, snapshot) in &mut self.snapshots {
+            if let Some(erasures) = catalog.erasures.get(&id.tenant) {
+                Arc::make_mut(snapshot).state.erase(erasures);
+            }
+        }
+    }
+
     /// Discards the states of deleted groups.
     pub(super) fn retain(&mut self, catalog: &Catalog, now_ms: i64) {
         self.snapshots.retain(|id, of| {

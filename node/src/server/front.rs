@@ -17,6 +17,7 @@ use crate::alerting::Alerting;
 use crate::auth::AuditLog;
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
+use crate::deletion::{Deletions, evict_deleted_series};
 use crate::derived::DataAccess;
 use crate::derived::rollups::RollupWriter;
 use crate::derived::sampling::{AdaptiveSampling, SamplingCounters, SamplingTasks, TailSampling};
@@ -177,6 +178,11 @@ impl Front {
             self.receive.tenants.clone().run(config.node.name.clone(), peers.clone(), env.tasks.clone());
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(tenants));
         env.tasks.spawn(self.ruler.clone().run(peers.clone(), stop.clone()));
+        let deletions = Deletions { gatherer: gatherer.clone(), read: self.read.clone() };
+        env.tasks
+            .spawn(stop.clone().run_until_cancelled_owned(deletions.lift_companions(self.view.changes())));
+        let evictions = evict_deleted_series(self.receive.series_cache.clone(), self.view.changes());
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(evictions));
         let sampling = SamplingTasks {
             data: self.statistics.data.clone(),
             view: self.view.clone(),

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use crate::ctl::{has_otelctl, single_node};
 use crate::harness::Cluster;
 use crate::process::until;
-use crate::send::{Front, Way, metrics, now, post};
+use crate::send::{Front, Way, logs, metrics, now, post};
+use crate::senders;
 
 const SECRET: &str = "the-secret-of-the-receiver";
 const MINUTE_NANOS: u64 = 60_000_000_000;
@@ -309,4 +310,82 @@ slos:
     }
     let rules = front.ask("/api/v1/rules", &[("type", "record")]).await.unwrap();
     assert_eq!(rules["data"]["groups"][0]["rules"][0]["name"], "oteld_anomaly_score");
+}
+
+const LOGIN_RULE: &str = r#"groups:
+- name: shop
+  interval: 1s
+  rules:
+  - alert: Logins
+    expr: sum by (user) (count_over_time({service_name="shop"} |= "failed" | logfmt [15m])) > 0
+    labels: { severity: page }
+    annotations: { summary: "{{ $labels.user }} cannot log in" }
+"#;
+
+/// Returns the files below `dir` that have `text`.
+fn files_with(dir: &std::path::Path, text: &str) -> Vec<std::path::PathBuf> {
+    let mut found = Vec::new();
+    for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        found.extend(files_with(&path, text));
+        let bytes = std::fs::read(&path).unwrap_or_default();
+        found.extend(bytes.windows(text.len()).any(|part| part == text.as_bytes()).then_some(path));
+    }
+    found
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erased_text_leaves_statistics_alerts_and_later_messages() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &["statistics.interval=1s"]).await;
+    let receiver = Receiver::start().await;
+    front.add_webhook(&receiver).await;
+    let time = now() - 4 * MINUTE_NANOS;
+    let request = |trace, name| senders::span((trace, 1, 0), name, time, json!({ "kind": 2 }));
+    let requests = json!([request(1, "GET /reset/xyzzy1"), request(2, "GET /cart")]);
+    senders::send(&front, "traces", &[("service.name", "shop")], requests).await;
+    let lines = ["failed user=xyzzy2 at=page", "failed user=bob"].map(|line| (time, line.to_owned()));
+    front.store(&logs("shop", lines), Way::Grpc).await;
+    front.load_rules(LOGIN_RULE).await;
+    let firing = receiver.message("both alerts fire", |message| message["alerts"][1].is_object()).await;
+    let names = "/api/v1/label/span_name/values";
+    front.shows(names, |body| body["data"] == json!(["GET /cart", "GET /reset/xyzzy1"])).await;
+    front.shows("/api/v1/alert-history", |body| body["total"] == 2).await;
+    assert!(!files_with(dir.path(), "xyzzy").is_empty());
+
+    receiver.accepted.lock().clear();
+    front.expect_ctl(r#"delete traces {name=~"GET./reset/.+"} --yes"#, 0, &["1 spans"]);
+    front.expect_ctl(r#"delete logs {service_name="shop"}|="at=" --yes"#, 0, &["1 log records"]);
+    let status = front.expect_ctl("delete status --wait", 0, &["erased"]);
+    assert!(!status.contains("(copies)"), "{status}");
+    assert_eq!(files_with(dir.path(), "xyzzy"), Vec::<std::path::PathBuf>::new());
+    assert_eq!(front.ask(names, &[]).await.unwrap()["data"], json!(["GET /cart"]));
+    let history = front.ask("/api/v1/alert-history", &[]).await.unwrap();
+    assert_eq!((&history["total"], &history["episodes"][0]["labels"]["user"]), (&json!(1), &json!("bob")));
+
+    let message =
+        receiver.message("the alert is resolved", |message| message.to_string().contains("resolved")).await;
+    let alert = |message: &Value, key: &str, value: &str| {
+        message["alerts"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|of| of.pointer(key).unwrap() == value)
+            .unwrap()
+            .clone()
+    };
+    let resolved = alert(&message, "/status", "resolved");
+    assert_eq!(resolved["fingerprint"], alert(&firing, "/labels/user", "xyzzy2")["fingerprint"]);
+    assert!(!json!(*receiver.accepted.lock()).to_string().contains("xyzzy"));
+
+    // Rows that the deletions do not select get their statistics and alerts, although they have the same text.
+    let span = senders::span((3, 1, 0), "GET /cart", time, json!({ "kind": 2 }));
+    front.expect_ctl(
+        r#"delete traces {name=~"GET./cart"&&trace:id="00000000000000000000000000000002"} --yes"#,
+        0,
+        &[],
+    );
+    senders::send(&front, "traces", &[("service.name", "shop")], json!([span])).await;
+    front.store(&logs("shop", [(now(), "failed user=xyzzy2".to_owned())]), Way::Grpc).await;
+    receiver.message("the alert fires again", |message| message.to_string().contains("xyzzy2")).await;
+    front.shows(names, |body| body["data"] == json!(["GET /cart"])).await;
 }

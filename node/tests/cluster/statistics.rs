@@ -399,7 +399,8 @@ async fn statistics_follow_deletions_and_lifts() {
     for label in ["service", "server"] {
         front.expect_ctl(&format!(r#"delete metrics {{{label}="c"}} --yes"#), 0, &[]);
     }
-    until_stored(&front, &expected(&[("a", 1), ("b", 2)])).await;
+    let remaining = json!([["b", 2, 0, 0], ["a", 1, 0, 0], ["user", "a", 1, 0], ["user", "b", 2, 0]]);
+    until_stored(&front, &remaining).await;
 
     // The window has no spans left, and the name of the service remains in another one.
     front.store(&span("b", 7, 1, start - 3 * HOUR), Way::Grpc).await;
@@ -429,11 +430,14 @@ async fn late_callee_replaces_the_edge_to_its_address() {
     let calls = "traces_service_graph_request_total";
 
     // One call in each of five minutes. A revised point must not hide its neighbours.
-    let client = json!({ "kind": 3, "attributes": senders::attributes(&[("server.address", "pay.internal")]) });
-    let callers = (1..=5).map(|trace| senders::span((trace, 1, 0), "POST", start + trace * MINUTE, client.clone()));
+    let client =
+        json!({ "kind": 3, "attributes": senders::attributes(&[("server.address", "pay.internal")]) });
+    let callers =
+        (1..=5).map(|trace| senders::span((trace, 1, 0), "POST", start + trace * MINUTE, client.clone()));
     senders::send(&front, "traces", &[("service.name", "shop")], callers.collect()).await;
     until_sum(&front, calls, 5.0).await;
-    let callees = [2, 4].map(|trace| senders::span((trace, 2, 1), "pay", start + trace * MINUTE, json!({ "kind": 2 })));
+    let callees =
+        [2, 4].map(|trace| senders::span((trace, 2, 1), "pay", start + trace * MINUTE, json!({ "kind": 2 })));
     senders::send(&front, "traces", &[("service.name", "payment")], json!(callees)).await;
     until_sum(&front, &format!("{calls}{{server='payment'}}"), 2.0).await;
     until_sum(&front, &format!("{calls}{{server='pay.internal'}}"), 3.0).await;

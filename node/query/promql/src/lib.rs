@@ -13,6 +13,7 @@
 mod ast;
 pub mod cardinality;
 pub mod selection;
+pub mod copies;
 mod describe;
 mod evaluate;
 mod execution;

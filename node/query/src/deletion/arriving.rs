@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use oteld_columnar::model::Rows;
 use oteld_columnar::model::tombstone::Deletion;
+use oteld_promql::copies::CopySelection;
 use oteld_query_foundation::QueryError;
 
 use super::union;
@@ -25,6 +26,13 @@ pub fn select_rows(deletions: &[(&Deletion, Range<u64>)], rows: &Rows) -> Result
         let in_range = Vec::from_iter(in_range);
         if in_range.is_empty() {
             continue;
+        }
+        if let Rows::Metrics(rows) = rows {
+            for copies in deletions.iter().filter_map(|deletion| CopySelection::of_deletion(deletion)) {
+                for row in &in_range {
+                    is_selected[*row] |= copies.selects(&rows[*row].series);
+                }
+            }
         }
         for selection in union(&deletions)? {
             for (row, is_match) in in_range.iter().zip(select(&selection, rows, &in_range)?) {

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::extent::Extent;
 use crate::sampling::{self, SampledScan};
-use crate::{deletion, export};
+use crate::{copy_search, deletion, export};
 use crate::{semi_join, usage};
 
 /// The part of a query that runs on every storage node (a leaf).
@@ -145,6 +145,9 @@ requests! {
     NewestTimes(deletion::NewestTimesRequest) -> deletion::NewestTimes = deletion::newest_times;
     UnmatchedNames(deletion::UnmatchedNamesRequest) -> deletion::UnmatchedNames = deletion::unmatched_names;
     RollupDays(deletion::RollupDaysRequest) -> deletion::RollupDays = deletion::rollup_days;
+    DeletedRows(copy_search::DeletedRowsRequest) -> copy_search::DeletedRows = copy_search::deleted_rows;
+    Copies(copy_search::CopiesRequest) -> copy_search::Copies = copy_search::copies;
+    Sightings(copy_search::SightingsRequest) -> copy_search::Sightings = copy_search::sightings;
     Export(export::ExportRequest) -> export::Page = export::leaf;
 
     // Storage usage.
@@ -209,6 +212,7 @@ impl LeafRequest {
             | Self::Links(_)
             | Self::FirstNames(_)
             | Self::Stored(_)
+            | Self::DeletedRows(_)
             | Self::DeletionPreview(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
@@ -233,6 +237,8 @@ impl LeafRequest {
             | Self::UnmatchedNames(_)
             | Self::RollupDays(_)
             | Self::Export(_)
+            | Self::Copies(_)
+            | Self::Sightings(_)
             | Self::Breakdown(_)
             | Self::TenantSizes(_)
             | Self::WindowSizes(_)
@@ -258,6 +264,8 @@ impl LeafRequest {
                 | Self::Similar(_)
                 | Self::Operations(_)
                 | Self::Doctor(_)
+                | Self::DeletedRows(_)
+                | Self::Sightings(_)
                 | Self::DeletionPreview(_)
                 | Self::Export(_)
         )
@@ -314,6 +322,9 @@ impl LeafReply {
             | Self::Checkpoints(_)
             | Self::Counts(_)
             | Self::FirstNames(_)
+            | Self::DeletedRows(_)
+            | Self::Copies(_)
+            | Self::Sightings(_)
             | Self::TraceCount(_)
             | Self::DeletionPreview(_)
             | Self::NewestTimes(_)

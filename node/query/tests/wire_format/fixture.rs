@@ -68,8 +68,12 @@ impl Fixture {
         let request = compute_request();
         let aggregates = self.reply(&request);
         let minutes = Vec::from_iter(request.minutes);
-        let mut checkpoints =
-            Checkpoints::of_minutes(&minutes, &fingerprints, &aggregates.clone().into_first_update().counts(), TIME.end);
+        let mut checkpoints = Checkpoints::of_minutes(
+            &minutes,
+            &fingerprints,
+            &aggregates.clone().into_first_update().counts(),
+            TIME.end,
+        );
         checkpoints.windows.insert(window(), Checkpoint::of_window(TIME.end, Some(minutes.len())));
         let mut rows = checkpoints.to_rows(&tenant, signal);
         rows.extend(aggregates.into_first_update().into_rows(&tenant));

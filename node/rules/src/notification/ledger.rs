@@ -1,14 +1,17 @@
 //! The record of a tenant's episodes and of their deliveries. Fronts send it to each other and save it, so its serialized names
 //! must not change. All times are Unix milliseconds.
 //!
-//! Apart from expiry, a ledger only grows: an episode appears, ends, and gets later deliveries. Any
+//! Apart from expiry, a ledger only grows: an episode appears, ends, gets later deliveries, and may be erased. Any
 //! copies can therefore be merged in any order, and a lost update causes a repeated message, never a missing one.
 
 use std::collections::BTreeMap;
+use std::ops::Not;
 
 use oteld_query::promql::Labels;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::erasure::Erasures;
 
 /// How long an episode is kept after its end, and thus how long a destination may be unreachable.
 pub const RETENTION_MS: i64 = 24 * 3_600_000;
@@ -42,6 +45,9 @@ pub struct Episode {
     pub ended_at_ms: Option<i64>,
     /// The latest message about it that each destination has accepted, by the id of the destination.
     pub(super) deliveries: BTreeMap<u64, Delivery>,
+    /// Whether a deletion has left it only its name.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(super) is_erased: bool,
 }
 
 /// What a message says about an episode.
@@ -94,6 +100,15 @@ impl Episode {
             self.ended_at_ms = other.ended_at_ms;
             self.annotations = other.annotations.clone();
         }
+        if self.is_erased || other.is_erased {
+            self.erase();
+        }
+    }
+
+    fn erase(&mut self) {
+        self.labels = self.labels.only(&["alertname"]);
+        self.annotations = Labels::default();
+        self.is_erased = true;
     }
 }
 
@@ -112,6 +127,16 @@ impl Ledger {
             known.failure = known.failure.take().max(health.failure.clone());
         }
         self.expire(now_ms);
+    }
+
+    /// Ends the episodes with erased text, and keeps only their keys and names. Their destinations can still close them.
+    pub fn erase(&mut self, erasures: &Erasures) {
+        for (key, episode) in &mut self.episodes {
+            if let Some(erasure) = erasures.of_alert(&episode.labels, key.started_at_ms) {
+                episode.ended_at_ms.get_or_insert(erasure.deleted_at_ms.max(key.started_at_ms + 1));
+                episode.erase();
+            }
+        }
     }
 
     pub(super) fn expire(&mut self, now_ms: i64) {

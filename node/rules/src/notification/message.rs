@@ -98,7 +98,8 @@ impl Ledger {
         let mut threads = BTreeMap::<&str, Thread<'_>>::new();
         for (key, episode) in &self.episodes {
             let delivery = episode.deliveries.get(&destination.id);
-            let is_selected = route.selector.matches(&episode.labels);
+            // Without its labels, an erased episode could escape a selector or a silence.
+            let is_selected = !episode.is_erased && route.selector.matches(&episode.labels);
             if !is_selected && delivery.is_none() {
                 continue;
             }

@@ -152,6 +152,7 @@ impl Ledger {
             annotations: alert.annotations.clone(),
             ended_at_ms: alert.resolved_at_ms,
             deliveries: BTreeMap::new(),
+            is_erased: false,
         };
         self.episodes
             .entry(EpisodeKey { fingerprint: fingerprint(labels), started_at_ms })

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_api::notifications::DeliveryOptions;
 use oteld_query::promql::Labels;
+use oteld_query::promql::copies::hash_text;
 use proptest::prelude::*;
 
 use super::ledger::{ENDED_BYTES_MAX, ENDED_MAX};
 use super::observe::OPEN_PER_NAME_MAX;
 use super::*;
+use crate::erasure::{Erasure, Erasures};
 use crate::group::Rule;
 use crate::state::{Alert, RuleState};
 
@@ -100,6 +102,40 @@ fn messages_follow_changes_and_the_two_intervals() {
         [&[], &[1], &[1, 2], &[1, 2], &[1, 2], &[1, 2], &[1, 2], &[2], &[2], &[], &[], &[]];
     let messages = down.map(|down| front.tick(&mut tenant, down));
     assert_eq!(messages, ["", "+1", "", "+1 +2", "", "", "+1 +2", "", "-1 +2", "", "-2", ""]);
+}
+
+#[test]
+fn erased_episode_is_resolved_by_its_name_and_never_announced() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    assert_eq!(front.tick(&mut tenant, &[1, 2]), "+2 +1");
+    tenant.evaluate([1, 2, 3]);
+    front.due(&tenant, Some(&tenant.state)).unwrap();
+    let outdated = front.ledger.clone();
+
+    let mut erasures = Erasures::default();
+    let erasure = Erasure { until_ms: tenant.now_ms + 5, deleted_at_ms: tenant.now_ms + 1 };
+    erasures.add(["1", "3", "Down"].map(hash_text), erasure);
+    front.ledger.erase(&erasures);
+    let erased = front.ledger.clone();
+    for (mut merged, other) in [(erased.clone(), &outdated), (outdated.clone(), &erased)] {
+        merged.merge(other, tenant.now_ms);
+        assert_eq!(merged, erased);
+    }
+    tenant.state.erase(&erasures);
+    assert!(tenant.state.alerts.keys().eq([&labels(2)]));
+
+    tenant.evaluate([2]);
+    let message = front.due(&tenant, Some(&tenant.state)).unwrap();
+    let entries = BTreeSet::from_iter(message.entries.iter().map(|of| (of.stage, of.episode.labels.clone())));
+    let name = Labels::from_iter([("alertname", "Down")]);
+    assert_eq!(entries, [(Stage::Firing, labels(2)), (Stage::Resolved, name)].into());
+    front.ledger.record_delivery(&message, tenant.now_ms);
+
+    // Later rows have the same text.
+    assert_eq!(front.tick(&mut tenant, &[1, 2]), "+2 +1");
+    let before = front.ledger.clone();
+    front.ledger.erase(&erasures);
+    assert_eq!(front.ledger, before);
 }
 
 #[test]

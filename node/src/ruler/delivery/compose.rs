@@ -41,6 +41,8 @@ pub(in crate::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<Cach
 
 struct CachedClues {
     created: Instant,
+    /// The revision of the tombstones at that time. Clues quote rows.
+    deletions: u64,
     found: OnceCell<FoundClues>,
 }
 
@@ -52,10 +54,10 @@ struct FoundClues {
 }
 
 impl ClueCache {
-    fn entry(&self, tenant: &str, subject: &Subject) -> Arc<CachedClues> {
+    fn entry(&self, tenant: &str, subject: &Subject, deletions: u64) -> Arc<CachedClues> {
         let mut entries = self.0.lock();
-        entries.retain(|_, entry| entry.created.elapsed() < CLUES_VALIDITY);
-        let new = || Arc::new(CachedClues { created: Instant::now(), found: OnceCell::new() });
+        entries.retain(|_, entry| entry.created.elapsed() < CLUES_VALIDITY && entry.deletions == deletions);
+        let new = || Arc::new(CachedClues { created: Instant::now(), deletions, found: OnceCell::new() });
         entries.entry((tenant.to_owned(), subject.clone())).or_insert_with(new).clone()
     }
 }
@@ -203,7 +205,7 @@ impl Ruler {
     }
 
     async fn cached_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
-        let entry = self.clues.entry(tenant, subject);
+        let entry = self.clues.entry(tenant, subject, self.local.view.state().tombstones.version.revision);
         entry.found.get_or_init(|| self.search_clues(tenant, subject, fired_at_ms)).await.clone()
     }
 

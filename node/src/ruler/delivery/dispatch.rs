@@ -67,7 +67,9 @@ impl Lane {
 impl Ruler {
     /// Delivers notifications. A cluster without destinations causes no work.
     pub(in crate::ruler) async fn deliver(self: &Arc<Self>) {
-        if self.catalog.subscribe().wait_for(|catalog| catalog.has_destinations()).await.is_ok() {
+        // The file of the ledgers can outlive the destinations.
+        let mut catalog = self.catalog.subscribe();
+        if catalog.wait_for(|catalog| catalog.has_destinations() || catalog.erasure_id > 0).await.is_ok() {
             self.load_ledgers().await;
             tokio::join!(self.save_ledgers(), self.dispatch());
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use oteld_cluster::checked_file;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::ruler::Ruler;
+use crate::ruler::{Catalog, Ruler};
 
 /// How long the ledger of a tenant without destinations is retained. It can arrive before the metadata that has them.
 const ORPHAN_RETENTION_MS: i64 = 60_000;
@@ -32,6 +33,8 @@ pub(in crate::ruler) struct TenantLedger {
 #[derive(Default)]
 pub(in crate::ruler) struct LedgerTable {
     pub sequence: u64,
+    /// The `erasure_id` of the latest catalog whose erasures all ledgers reflect.
+    erasure_id: u64,
     ledgers: BTreeMap<String, Arc<TenantLedger>>,
 }
 
@@ -76,7 +79,30 @@ impl LedgerTable {
 
 impl Ruler {
     pub(super) fn change_ledger(&self, tenant: &str, change: impl FnOnce(&mut Ledger)) {
-        self.ledgers.send_if_modified(|table| table.change(tenant, self.now_ms(), change));
+        self.ledgers.send_if_modified(|table| {
+            table.change(tenant, self.now_ms(), |ledger| {
+                change(ledger);
+                if let Some(erasures) = self.catalog().erasures.get(tenant) {
+                    ledger.erase(erasures);
+                }
+            })
+        });
+    }
+
+    /// Applies the erasures of the current catalog to all ledgers, and has their file written again.
+    pub(in crate::ruler) fn erase_ledgers(&self, catalog: &Catalog) {
+        for tenant in catalog.erasures.keys() {
+            self.change_ledger(tenant, |_| {});
+        }
+        self.ledgers.send_modify(|table| {
+            table.erasure_id = catalog.erasure_id;
+            table.sequence += 1;
+        });
+    }
+
+    /// Returns the greatest id of a tombstone whose text is neither in the alerts nor in the file of the ledgers.
+    pub(crate) fn erased_id(&self) -> u64 {
+        self.saved_erasure_id.load(Relaxed)
     }
 
     pub(in crate::ruler) fn merge_ledger(&self, other: &TenantLedger) {
@@ -103,8 +129,10 @@ impl Ruler {
         let mut changes = self.ledgers.subscribe();
         loop {
             let saved = *self.saved_ledgers.borrow();
-            let Ok(sequence) =
-                changes.wait_for(|table| table.sequence > saved).await.map(|table| table.sequence)
+            let Ok((sequence, erasure_id)) = changes
+                .wait_for(|table| table.sequence > saved)
+                .await
+                .map(|table| (table.sequence, table.erasure_id))
             else {
                 return;
             };
@@ -115,7 +143,10 @@ impl Ruler {
                 checked_file::write(&*ruler.env.disk, &ruler.ledger_path, &bytes)
             };
             match self.env.tasks.blocking(save).await {
-                Ok(()) => _ = self.saved_ledgers.send_replace(sequence),
+                Ok(()) => {
+                    self.saved_ledgers.send_replace(sequence);
+                    self.saved_erasure_id.store(erasure_id, Relaxed);
+                }
                 Err(error) => {
                     warn!(%error, "cannot save the record of notifications; retrying");
                     sleep(SAVE_RETRY_DELAY).await;

@@ -5,7 +5,7 @@ use super::super::trace::{KIND_CONSUMER, KIND_PRODUCER, KIND_SERVER, TimedSpan, 
 use super::{Key, Measure, reach};
 
 /// The client of a call that a server span without a parent received.
-pub(super) const EXTERNAL_CLIENT: &str = "user";
+pub const EXTERNAL_CLIENT: &str = "user";
 
 /// The values of the label `virtual_node`, which names the end of an edge that sends no spans.
 pub(super) const VIRTUAL_CLIENT: &str = "client";

@@ -11,6 +11,7 @@ use oteld_columnar::model::tombstone::{Deletion, Tombstone};
 use oteld_columnar::model::{MetricKind, MetricRow, Point, PointValue, Signal, Tenant, Window};
 use oteld_columnar::scan::{PointProjection, SelectSeries, SourceVersion, ValueRef};
 use oteld_env::cancellation_point;
+use oteld_promql::copies::Holder;
 use oteld_promql::selection::SeriesSelection;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::own_series::{OwnSeries, own_series};
@@ -34,6 +35,9 @@ const COUNT: &str = "minute_count";
 
 /// 2020-01-01T00:00:00Z. The revision of a count is the number of seconds from then to its check.
 const REVISION_EPOCH_UNIX_SECONDS: u64 = 1_577_836_800;
+
+/// The time that a lift takes from its beginning until fronts write the rows again, if all nodes respond.
+const LIFT_NANOS: u64 = 2 * SECOND_NANOS;
 
 /// A window is checked again until this long after its last write, which tolerates as much clock skew between nodes.
 pub const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
@@ -66,6 +70,11 @@ impl Checkpoint {
     /// Returns the revision with which the count of this check replaces those of earlier ones.
     fn revision(self) -> Revision {
         Revision::new((self.0 >> STATE_BITS).saturating_sub(REVISION_EPOCH_UNIX_SECONDS))
+    }
+
+    /// Returns whether the check began when all nodes had stopped applying a tombstone.
+    fn follows_lift(self, lift_unix_nano: u64) -> bool {
+        self.checked_unix_nano() > lift_unix_nano.saturating_add(LIFT_NANOS)
     }
 
     fn has_fingerprint(self, hash: u64) -> bool {
@@ -197,7 +206,8 @@ impl Checkpoints {
     pub fn outdated_after(&self, losses: &Losses, current: &Fingerprints) -> BTreeSet<Minute> {
         let stored = self.counts.range(Minute::of(current.floor_unix_nano)..).map(|(minute, _)| *minute);
         let mut outdated = self.outdated(current);
-        outdated.extend(stored.filter(|minute| !self.is_current(*minute, current) && losses.is_deleted(*minute)));
+        outdated
+            .extend(stored.filter(|minute| !self.is_current(*minute, current) && losses.is_deleted(*minute)));
         outdated
     }
 
@@ -209,7 +219,7 @@ impl Checkpoints {
     /// that replace deleted ones can have the same fingerprint.
     pub fn discard_before_lift(&mut self, time_unix_nano: &Range<u64>, lift_unix_nano: u64) {
         self.minutes.retain(|minute, checkpoint| {
-            checkpoint.checked_unix_nano() > lift_unix_nano || !minute.overlaps(time_unix_nano)
+            checkpoint.follows_lift(lift_unix_nano) || !minute.overlaps(time_unix_nano)
         });
     }
 
@@ -230,13 +240,10 @@ impl Checkpoints {
         counts: &Counts,
         checked_unix_nano: u64,
     ) -> Self {
-        let checkpoint = |minute: &Minute| (*minute, Checkpoint::new(checked_unix_nano, fingerprints.hash(*minute)));
+        let checkpoint =
+            |minute: &Minute| (*minute, Checkpoint::new(checked_unix_nano, fingerprints.hash(*minute)));
         let counts = minutes.iter().map(|minute| (*minute, counts.get(*minute))).collect();
-        Checkpoints {
-            minutes: minutes.iter().map(checkpoint).collect(),
-            counts,
-            ..Checkpoints::default()
-        }
+        Checkpoints { minutes: minutes.iter().map(checkpoint).collect(), counts, ..Checkpoints::default() }
     }
 
     /// Converts the checkpoints to points. Like that of an aggregate, the time of a point is the end of its (first) minute.
@@ -254,13 +261,7 @@ impl Checkpoints {
             let value = PointValue::Int(bits as i64);
             MetricRow {
                 series,
-                point: Point {
-                    time_unix_nano,
-                    start_time_unix_nano: 0,
-                    flags,
-                    value,
-                    exemplars: Vec::new(),
-                },
+                point: Point { time_unix_nano, start_time_unix_nano: 0, flags, value, exemplars: Vec::new() },
             }
         };
         windows.chain(minutes).chain(counts).map(row).collect()
@@ -308,17 +309,21 @@ pub fn leaf(context: &LeafContext<'_>, request: &CheckpointsRequest) -> Result<C
 /// Keeps retention rules from being mistaken for changed rows, and deletions of metrics for lost aggregates.
 fn apply_deletions(context: &LeafContext<'_>, signal: Signal, checkpoints: &mut Checkpoints) {
     let tombstones = context.scan.tombstones();
-    for Tombstone { deletion, .. } in &tombstones.list {
+    for Tombstone { deletion, lift, .. } in &tombstones.list {
         cancellation_point();
         if *deletion.tenant != *context.tenant.0 {
             continue;
         }
         let deleted = deletion.range_at(tombstones.version.time_unix_nano);
         if deletion.signal == Signal::Metrics {
-            let mut counts = checkpoints
-                .counts
+            let Checkpoints { minutes, counts, .. } = &mut *checkpoints;
+            let mut counts = counts
                 .iter_mut()
                 .filter(|(minute, _)| deleted.contains(&minute.end_unix_nano()))
+                .filter(|(minute, _)| {
+                    lift.zip(minutes.get(minute))
+                        .is_none_or(|(lift, check)| !check.follows_lift(lift.unix_nano))
+                })
                 .peekable();
             if counts.peek().is_some() && may_select_aggregates(context, signal, deletion) {
                 // A count of 0 is not verified.
@@ -326,13 +331,18 @@ fn apply_deletions(context: &LeafContext<'_>, signal: Signal, checkpoints: &mut 
             }
         } else if deletion.signal == signal && !deletion.is_request() {
             let minutes = checkpoints.minutes.keys().copied();
-            checkpoints.before_deletion.extend(minutes.take_while(|minute| minute.influencing().start < deleted.end));
+            checkpoints
+                .before_deletion
+                .extend(minutes.take_while(|minute| minute.influencing().start < deleted.end));
         }
     }
 }
 
 /// Returns whether a deletion's selector matches the name of a metric that is computed from `signal`.
 fn may_select_aggregates(context: &LeafContext<'_>, signal: Signal, deletion: &Deletion) -> bool {
+    if let Some(holder) = Holder::of_deletion(deletion) {
+        return holder.is_statistics() && holder.sources() == [signal];
+    }
     let Ok(selection) =
         SeriesSelection::parse(&deletion.query, &deletion.promoted_attributes, context.limits)
     else {

@@ -16,8 +16,8 @@ use oteld_query_foundation::versions::hash_of_sources;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
-use super::series::{SCOPE, metric_names, point_times};
 use super::Minute;
+use super::series::{SCOPE, metric_names, point_times};
 
 /// Memory per minute in a map, in bytes.
 const MINUTE_BYTES: usize = 3 * size_of::<(Minute, u64)>();

@@ -141,7 +141,8 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
     let aggregates = compute(&[&in_memory([Rows::Traces(first)]), &in_memory([Rows::Traces(others)])]);
     assert_eq!(edges(&aggregates), expected);
 
-    let points = in_memory([Rows::Metrics(aggregates.into_first_update().into_rows(&Tenant::default()).collect())]);
+    let points =
+        in_memory([Rows::Metrics(aggregates.into_first_update().into_rows(&Tenant::default()).collect())]);
     let minutes = Minute::of(START)..Minute::of(START + 3 * Minute::NANOS);
     let stored = StoredRequest {
         signal: Signal::Traces,

@@ -32,6 +32,7 @@ use oteld_columnar::model::Window;
 use oteld_query_foundation::leaf::Merge;
 use serde::{Deserialize, Serialize};
 
+pub use calls::EXTERNAL_CLIENT;
 pub use distribution::Distribution;
 
 const SECOND_NANOS: u64 = 1_000_000_000;

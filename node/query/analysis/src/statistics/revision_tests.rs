@@ -82,7 +82,12 @@ struct Metrics {
 
 impl Metrics {
     async fn new() -> Self {
-        Metrics { store: TestStore::empty().await, writes: 0, now_unix_nano: 1_800_000_000 * SECOND_NANOS, lift_unix_nano: 0 }
+        Metrics {
+            store: TestStore::empty().await,
+            writes: 0,
+            now_unix_nano: 1_800_000_000 * SECOND_NANOS,
+            lift_unix_nano: 0,
+        }
     }
 
     async fn write(&mut self, rows: Vec<MetricRow>) {
@@ -94,7 +99,7 @@ impl Metrics {
 
     /// Returns the points that a round would write, and the checkpoints that it would write after them.
     fn round(&mut self, spans: &[SpanRow], losses: &Losses) -> [Vec<MetricRow>; 2] {
-        self.now_unix_nano += SECOND_NANOS;
+        self.now_unix_nano += 5 * SECOND_NANOS;
         let stored = &self.store.store.pin();
         let spans = &in_memory([Rows::Traces(spans.to_vec())]);
         let mut checkpoints =
@@ -110,7 +115,8 @@ impl Metrics {
             run(spans, fingerprint_uncached, FingerprintsRequest { signal: SIGNAL, time_unix_nano: TIME });
         let minutes = checkpoints.outdated_after(losses, &current);
 
-        let points = run(stored, stored_points, StoredPointsRequest { signal: SIGNAL, minutes: minutes.clone() });
+        let points =
+            run(stored, stored_points, StoredPointsRequest { signal: SIGNAL, minutes: minutes.clone() });
         let request = ComputeRequest {
             signal: SIGNAL,
             minutes: minutes.clone(),
@@ -174,7 +180,10 @@ fn change_spans(random: &Random, spans: &mut Vec<SpanRow>, losses: &mut Losses) 
     }
     for _ in 0..5 {
         let new = span(random.in_range(0..8), random.in_range(0..2) == 0, name);
-        if spans.iter().all(|old| (old.span.trace_id, old.span.span_id) != (new.span.trace_id, new.span.span_id)) {
+        if spans
+            .iter()
+            .all(|old| (old.span.trace_id, old.span.span_id) != (new.span.trace_id, new.span.span_id))
+        {
             spans.push(new);
         }
     }

@@ -147,7 +147,8 @@ impl StoredPoints {
             return 0;
         }
         let key = measure.key_of(samples.series);
-        let bytes = points.len() * POINT_BYTES + if self.0.contains_key(&key) { 0 } else { key.memory_bytes() };
+        let bytes =
+            points.len() * POINT_BYTES + if self.0.contains_key(&key) { 0 } else { key.memory_bytes() };
         self.0.entry(key).or_default().extend(points);
         bytes
     }

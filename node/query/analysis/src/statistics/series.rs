@@ -7,9 +7,7 @@ use std::ops::{ControlFlow, Not, Range};
 use std::sync::Arc;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
-use oteld_columnar::model::{
-    MetricKind, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant,
-};
+use oteld_columnar::model::{MetricKind, Point, PointValue, Resolution, Series, Signal, Temporality, Tenant};
 use oteld_columnar::scan::{PointProjection, SeriesSamples, ValueRef};
 use oteld_promql::rollup::sum_deltas;
 use oteld_query_foundation::leaf::Merge;

@@ -104,7 +104,11 @@ fn fingerprints(scan: &dyn Scan) -> Fingerprints {
 
 /// Returns zeros and aggregates in the order in which a [`RowSet`] prefers the aggregates, as a store does.
 fn all_points(zero_rows: &[MetricRow], aggregates: &Aggregates) -> Vec<MetricRow> {
-    zero_rows.iter().cloned().chain(aggregates.clone().into_first_update().into_rows(&Tenant::default())).collect()
+    zero_rows
+        .iter()
+        .cloned()
+        .chain(aggregates.clone().into_first_update().into_rows(&Tenant::default()))
+        .collect()
 }
 
 /// Returns the zeros that the owner of a window adds to `points`, if the minutes before `end` are finished.
@@ -410,7 +414,9 @@ fn merged<Q: Clone, R: Merge + Serialize + DeserializeOwned>(
 /// Computes a minute as a front does, given the stored aggregates.
 pub(super) fn compute_within_limits(leaves: &[RowSet], stored: &Aggregates, minute: Minute) -> Aggregates {
     let signal = Signal::Traces;
-    let points = in_memory([Rows::Metrics(stored.clone().into_first_update().into_rows(&Tenant::default()).collect())]);
+    let points = in_memory([Rows::Metrics(
+        stored.clone().into_first_update().into_rows(&Tenant::default()).collect(),
+    )]);
     let mut names =
         run(&points, overflow::stored_names, StoredNamesRequest { signal, window: minute.window() });
     let request = ComputeRequest {
@@ -517,7 +523,11 @@ fn long_ranges_keep_the_totals_and_the_frequent_names() {
         rows.extend((0..2).map(|_| root_span(random, "careless", &format!("cart {batch}"), 1)));
         rows.iter_mut().for_each(|row| row.span.status_code = 0);
         let aggregates = compute(&in_memory([Rows::Traces(rows)]), signal, all_minutes(), true);
-        points.add(&tenant, Shard(0), Rows::Metrics(aggregates.into_first_update().into_rows(&tenant).collect()));
+        points.add(
+            &tenant,
+            Shard(0),
+            Rows::Metrics(aggregates.into_first_update().into_rows(&tenant).collect()),
+        );
     }
     let request = StoredRequest {
         signal,

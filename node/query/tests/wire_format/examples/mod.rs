@@ -25,6 +25,7 @@ pub(crate) fn all(fixture: &Fixture) -> Vec<Example> {
         analysis::analyses(fixture),
         analysis::statistics(fixture),
         storage::sampling(),
+        storage::copy_search(),
         storage::deletion_and_export(),
         storage::usage_and_metadata(),
     ];

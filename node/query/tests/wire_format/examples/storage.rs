@@ -2,8 +2,10 @@
 
 use oteld_columnar::scan::Watermark;
 use oteld_query::changes::ChangesRequest;
+use oteld_query::copy_search::{Among, CopiesRequest, DeletedRowsRequest, SightingsRequest};
 use oteld_query::deletion::{NewestTimesRequest, PreviewRequest, RollupDaysRequest, UnmatchedNamesRequest};
 use oteld_query::export::ExportRequest;
+use oteld_query::promql::copies::Holder;
 use oteld_query::sampling::{CountRequest, SelectRequest};
 use oteld_query::usage::{BreakdownRequest, TenantSizesRequest, WindowSizesRequest};
 use oteld_query::versions::{TenantsRequest, VersionsRequest};
@@ -49,6 +51,22 @@ pub(super) fn deletion_and_export() -> Vec<Example> {
         ("deletion-unmatched-names", UnmatchedNamesRequest(deletion.clone()).into()),
         ("deletion-rollup-days", RollupDaysRequest(deletion).into()),
         ("export", export.into()),
+    ]
+}
+
+pub(super) fn copy_search() -> Vec<Example> {
+    let signal = Signal::Traces;
+    let holder = Holder::SpanStatistics;
+    let query = "{ status = error }".to_owned();
+    let deletion =
+        Deletion { tenant: "default".into(), signal, query, time_unix_nano: TIME, ..Deletion::default() };
+    let among = Among::Remaining { signal, time_unix_nano: TIME };
+    let sightings =
+        SightingsRequest { deletion: deletion.clone(), holder, texts: vec!["cart".into()], among };
+    vec![
+        ("copies-deleted-rows", DeletedRowsRequest(deletion).into()),
+        ("copies", CopiesRequest { holder, time_unix_nano: TIME }.into()),
+        ("copies-sightings", sightings.into()),
     ]
 }
 
