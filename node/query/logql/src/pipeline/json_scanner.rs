@@ -104,6 +104,14 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Same as [`skip`](Self::skip), but returns the source of the value.
+    pub(in super::super) fn lenient_value(&mut self) -> Result<&'a str> {
+        self.peek().ok_or(TRUNCATED)?;
+        let start = self.position;
+        self.skip()?;
+        Ok(&self.line[start..self.position])
+    }
+
     /// Consumes an unquoted value. At the end of the line, it may have lost digits, and is an error.
     #[inline]
     fn literal(&mut self) -> Result<&'a [u8]> {
@@ -166,10 +174,20 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Converts a result of [`Scanner::value`] to a label value: strings are unquoted, null becomes empty, and other values
+/// Returns the keys of a JSON object with the source of their values, up to the first structural error. The result is
+/// empty if `line` is not an object.
+pub fn members(line: &str) -> Vec<(Cow<'_, str>, &str)> {
+    let mut scanner = Scanner::new(line);
+    if !scanner.enter(b'{') {
+        return Vec::new();
+    }
+    std::iter::from_fn(|| Some((scanner.key().ok()??, scanner.lenient_value().ok()?))).collect()
+}
+
+/// Converts the source of a JSON value to a label value: strings are unquoted, null becomes empty, and other values
 /// stay verbatim, which preserves formatting such as `1.10`.
 #[inline]
-pub(in super::super) fn text(value: &str) -> Cow<'_, str> {
+pub fn text(value: &str) -> Cow<'_, str> {
     match value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         Some(text) if text.contains('\\') => unescape(text).into(),
         Some(text) => text.into(),
