@@ -2,6 +2,16 @@
 //!
 //! Each module imports only those that are declared after it.
 
+/// Replaces the standard macro, which panics if the reader has closed the pipe, as in `otelctl ... | head`.
+macro_rules! println {
+    ($($arguments:tt)*) => { crate::output::write_line(std::io::stdout(), format_args!($($arguments)*)) };
+}
+
+/// Same as [`println`], for standard error.
+macro_rules! eprintln {
+    ($($arguments:tt)*) => { crate::output::write_line(std::io::stderr(), format_args!($($arguments)*)) };
+}
+
 mod cli;
 mod commands;
 mod checkpoint;

@@ -5,6 +5,9 @@ pub(crate) mod exit;
 pub(crate) mod table;
 pub(crate) mod text;
 
+use std::fmt;
+use std::io::{ErrorKind, Write};
+
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -17,13 +20,21 @@ pub(crate) enum Output {
 
 /// Prints `value` as JSON, or the text that `table` returns.
 pub(crate) fn print(output: Output, value: &impl Serialize, table: impl FnOnce() -> String) {
-    use std::io::Write;
     let text = match output {
         Output::Table => table(),
         Output::Json => serde_json::to_string_pretty(value).expect("these types have string keys only"),
     };
-    // Ignore a closed pipe, as in `otelctl ... | head`.
-    let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
+    println!("{}", text.trim_end());
+}
+
+/// Writes a line. A command goes on if the reader has closed the pipe, and exits if its output is lost otherwise.
+pub(crate) fn write_line(mut stream: impl Write, line: fmt::Arguments<'_>) {
+    if let Err(error) = writeln!(stream, "{line}")
+        && error.kind() != ErrorKind::BrokenPipe
+    {
+        let _ = writeln!(std::io::stderr(), "otelctl: cannot write the output: {error}");
+        std::process::exit(exit::EXIT_UNAVAILABLE.into());
+    }
 }
 
 pub(crate) fn warn(warnings: &[String]) {
