@@ -7,15 +7,13 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 use super::{Client, ClientError};
-use oteld_api::import::{IMPORT_PATH, RECORD_OFFSET_HEADER};
+use oteld_api::import::IMPORT_PATH;
 
 /// An OTLP/JSON export request that is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportRequest {
     pub signal: Signal,
     pub idempotency_key: String,
-    /// See [`RECORD_OFFSET_HEADER`].
-    pub record_offset: Option<u32>,
     pub body: Bytes,
 }
 
@@ -43,12 +41,9 @@ impl Client {
     /// Sends a request once, and returns when the accepted items are durable.
     pub async fn import(&self, request: &ImportRequest) -> Result<Option<PartialSuccess>, ClientError> {
         let url = self.url(&format!("{IMPORT_PATH}/{}", request.signal.name()));
-        let mut post = (self.http.post(url.clone()).body(request.body.clone()))
+        let post = (self.http.post(url.clone()).body(request.body.clone()))
             .header(CONTENT_TYPE, "application/json")
             .header("idempotency-key", &request.idempotency_key);
-        if let Some(offset) = request.record_offset {
-            post = post.header(RECORD_OFFSET_HEADER, offset);
-        }
         Ok(self.send::<ExportResponse>(post, &url).await?.partial_success)
     }
 }

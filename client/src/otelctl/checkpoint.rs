@@ -24,14 +24,19 @@ impl Checkpoint {
         global: &GlobalOptions,
         state_dir: Option<&Path>,
     ) -> Option<Self> {
-        let state_home = env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-        let state_home = state_home.or_else(|| Some(env::home_dir()?.join(".local/state")));
-        let dir = state_dir.map(Path::to_owned).or_else(|| Some(state_home?.join("otelctl")))?;
         // A token can select the tenant.
         let token = global.connection.credentials().ok()?.token;
         let destination =
             (&global.connection.endpoint, &global.tenant, token.as_ref().map(|token| token.expose()));
-        let hash = xxh3_64(format!("{:?}", (input, destination)).as_bytes());
+        Checkpoint::of_input(command, (input, destination), state_dir)
+    }
+
+    /// Same as [`new`](Self::new), for a state that holds for every destination.
+    pub(crate) fn of_input(command: &str, input: impl Debug, state_dir: Option<&Path>) -> Option<Self> {
+        let state_home = env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        let state_home = state_home.or_else(|| Some(env::home_dir()?.join(".local/state")));
+        let dir = state_dir.map(Path::to_owned).or_else(|| Some(state_home?.join("otelctl")))?;
+        let hash = xxh3_64(format!("{input:?}").as_bytes());
         Some(Checkpoint(dir.join(format!("{command}-{hash:016x}.json"))))
     }
 

@@ -1,5 +1,6 @@
 //! Tests `otelctl import`: repeated, interrupted and partly rejected imports store every valid line once.
 
+use std::io::Write;
 use std::ops::Range;
 use std::path::Path;
 
@@ -31,7 +32,8 @@ async fn count(front: &Front, service: &str) -> f64 {
 
 fn checkpoints(dir: &Path) -> usize {
     let files = dir.join("state").read_dir().into_iter().flatten().flatten();
-    files.filter(|file| file.path().extension().is_some_and(|extension| extension == "json")).count()
+    let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
+    names.filter(|name| name.starts_with("import-") && name.ends_with(".json")).count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,17 +50,25 @@ async fn growing_and_rotated_files_are_imported_once() {
     one.expect_ctl(
         &write(&dir, "shop.log", &first),
         1,
-        &["shop.log:1503: ", "--finished", "1502 lines imported, 1 failed; 1501 log records from "],
+        &[
+            "shop.log:1503: ",
+            "--finished",
+            "1502 lines imported, 1 failed, 1 with warnings; 1501 log records from ",
+        ],
     );
     assert_eq!(count(two, "shop").await, 1501.0);
     one.digest().await;
 
-    // The last record gains a line, and replaces its shorter version.
+    // The line that continues the last stored record becomes a record of its own.
     let grown = format!("{first} line\n{}", lines(start, 1500..2500));
     for (front, name) in [(two, "shop.log"), (one, "shop.log.1")] {
-        front.expect_ctl(&write(&dir, name, &grown), 0, &["2503 lines imported; 2501 log records"]);
-        assert_eq!(count(front, "shop").await, 2501.0);
-        assert_eq!(front.digest().await.0, 2501);
+        front.expect_ctl(
+            &write(&dir, name, &grown),
+            0,
+            &["2503 lines imported, 2 with warnings; 2502 log records"],
+        );
+        assert_eq!(count(front, "shop").await, 2502.0);
+        assert_eq!(front.digest().await.0, 2502);
     }
     let query =
         [("query", r#"{service_name="shop"}"#), ("since", "1d"), ("direction", "forward"), ("limit", "3000")];
@@ -68,13 +78,45 @@ async fn growing_and_rotated_files_are_imported_once() {
     let found = found.iter().flat_map(|entry| entry[1].as_str().unwrap().lines());
     assert!(found.eq(grown.lines()), "the order is preserved");
 
-    // Another file that starts alike keeps its own lines, and another resource keeps all.
-    let other = write(&dir, "other.log", &format!("banner\n{start} tock\n"));
+    let series = [("query", r#"count_over_time({service_name="shop"}[1d])"#)];
+    let series =
+        until("the series are complete", async || one.ask("/loki/api/v1/query", &series).await).await;
+    assert_eq!(series["data"]["result"].as_array().unwrap().len(), 1, "the uids are not labels");
+
+    // Another file keeps its equal lines.
+    let other = write(&dir, "other.log", &format!("banner\n{}", lines(start, 0..1)));
     for (options, expected) in
-        [("", 2502.0), (" --attribute host.name=b", 2504.0), (" --tenant b --attribute a=b", 2504.0)]
+        [("", 2504.0), (" --attribute host.name=b", 2506.0), (" --tenant b --attribute a=b", 2506.0)]
     {
         one.expect_ctl(&format!("{other} --service shop{options}"), 0, &[]);
         assert_eq!(count(one, "shop").await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lines_of_open_pipes_are_stored_without_delay() {
+    if !has_otelctl() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &[]).await;
+    let fifo = dir.path().join("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    let command = format!("import {} --service shop --endpoint {}", fifo.display(), front.query);
+    let text = lines(now() / SECOND - 3600, 0..2);
+    let query = "sum(count_over_time({service_name=\"shop\"}[1d]))";
+    // The equal lines of the second pipe are no repeats.
+    for expected in [2.0, 4.0] {
+        let arguments = Vec::from_iter(command.split(' '));
+        let mut import = Process::start_binary(&otelctl().unwrap(), &arguments, &dir.path().join("out"));
+        let mut pipe = std::fs::File::options().write(true).open(&fifo).unwrap();
+        pipe.write_all(text.as_bytes()).unwrap();
+        until("the lines are stored", async || {
+            (front.log_count(query).await? == expected).then_some(()).ok_or_else(|| import.output().into())
+        })
+        .await;
+        drop(pipe);
+        until("the import ends", async || import.ended().ok_or_else(|| import.output().into())).await;
     }
 }
 
@@ -173,7 +215,11 @@ async fn failed_lines_are_reported_and_others_stored() {
     assert_eq!((count(&front, "shop").await, front.digest().await.0), (1020.0, 1026));
     front.expect_ctl(&write(&dir, "undated.log", "hello\n"), 1, &["no timestamp", "--time"]);
     let mostly_undated = format!("{seconds}.5 opened\none\ntwo\n");
-    front.expect_ctl(&write(&dir, "mostly.log", &mostly_undated), 0, &["warning: 2 lines have no timestamp"]);
+    front.expect_ctl(
+        &write(&dir, "mostly.log", &mostly_undated),
+        0,
+        &["mostly.log:2-3: ", "no recognized timestamp"],
+    );
     let misplaced = json!({"resourceLogs": [{"scopeLogs": [{"logs": [{"timeUnixNano": time}]}]}]});
     let expected = [
         ":1: the items under the unknown key \"logs\"",

@@ -72,6 +72,16 @@ fn has_uid(builder: &RecordBuilder, record: &LogCells) -> bool {
     matches!(uid, Some(Scalar::Text(uid)) if !uid.is_empty())
 }
 
+/// Removes a uid that `otelctl import` has made up. Once the record has its id, that uid would only take space, and make each
+/// record a series of its own in LogQL.
+fn remove_import_uid(builder: &RecordBuilder, record: &mut LogCells) {
+    record.attributes.retain(|attribute| {
+        let (key, value) = builder.attribute(*attribute);
+        key != UID_ATTRIBUTE
+            || !matches!(builder.value(value), Scalar::Text(uid) if uid.starts_with("otelctl-import:"))
+    });
+}
+
 /// Hashes all fields of a record, so that a sender that reuses a uid loses no distinct record. The result does not depend
 /// on the encoding or on the order of the attributes.
 fn content_id(stream: StreamId, mut record: LogRecord) -> RequestId {
@@ -112,6 +122,7 @@ impl Decoder<'_> {
         if fingerprint.has_uid {
             record.request = content_id(stream, builder.materialize_log(record));
             record.ordinal = 0;
+            remove_import_uid(builder, record);
         }
         if !has_precise_observed_time(record) {
             // Each block can get its own id, so the arrival time must keep their order.

@@ -1,6 +1,6 @@
 //! The reasons why a line or a record is not imported.
 
-use chrono::NaiveDateTime;
+use chrono::{NaiveDate, NaiveDateTime};
 use chrono_tz::Tz;
 use thiserror::Error;
 
@@ -12,9 +12,28 @@ pub(super) enum LineError {
     NoNewline,
     #[error("the line is partial and may still be written; import again later, or pass --finished")]
     Partial,
+    #[error("expected a JSON object")]
+    NotAnObject,
+    #[error("the file ends within the JSON object that starts here")]
+    UnclosedObject,
+    #[error("a quote in this row is not closed, so the lines up to {last_line} are not imported")]
+    UnclosedQuote { last_line: u64 },
+    #[error(
+        "the row has {cells} cells, but the header has {columns}; quote the cells that contain the separator"
+    )]
+    ExtraCells { cells: usize, columns: usize },
 
     #[error("the timestamp is not a valid date and time of day")]
     InvalidTimestamp,
+    #[error("expected a timestamp, but found {text:?}; --time-format describes other formats")]
+    NotATimestamp { text: String },
+    #[error("the date {date} can be {first} or {second}; pass --date-order with dmy, mdy or ymd")]
+    AmbiguousDate { date: String, first: NaiveDate, second: NaiveDate },
+    #[error(
+        "the timestamps have no zone, and this machine does not use UTC; pass --time-zone with the zone of the log, such as \
+         Europe/Berlin or UTC"
+    )]
+    NoZone,
     #[error("{local} does not exist in {zone}, because the clocks went forward; check --time-zone")]
     SkippedTime { local: NaiveDateTime, zone: Tz },
     #[error("the time zone {name} is ambiguous or unknown; pass --time-zone with a name like Asia/Shanghai")]

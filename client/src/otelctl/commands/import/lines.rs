@@ -1,12 +1,13 @@
-//! Reads the lines of a possibly compressed file in bounded memory.
+//! Reads the lines of a possibly compressed file as UTF-8, in bounded memory.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use anyhow::anyhow;
+use encoding_rs::Encoding;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
-use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::container::Output;
 use super::error::LineError;
 
 /// Same as the default of `ingest.request_bytes_max`.
@@ -18,17 +19,9 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 pub(super) type Input = Box<dyn Read + Send>;
 
-/// The end of a line.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Position {
-    /// The line's number, from 1.
-    pub(super) line: u64,
-    /// A hash of the file's content up to here.
-    hash: u64,
-}
-
 pub(super) struct Line {
-    pub(super) position: Position,
+    /// The line's number, from 1.
+    pub(super) number: u64,
     /// The content without the line ending; `None` if it exceeds [`LINE_BYTES_MAX`].
     pub(super) bytes: Option<Vec<u8>>,
     pub(super) has_newline: bool,
@@ -40,14 +33,16 @@ pub(super) const TOO_LONG: LineError = LineError::TooLong { bytes_max: LINE_BYTE
 /// An iterator over the lines that are not blank. It ends after the first error.
 pub(super) struct Lines {
     reader: BufReader<Input>,
-    position: Position,
+    number: u64,
     pub(super) is_compressed: bool,
+    /// Whether the last line ended in CR, to which a following LF belongs.
+    follows_return: bool,
     has_ended: bool,
 }
 
 impl Lines {
-    /// Detects the compression from the first bytes.
-    pub(super) fn new(mut input: Input) -> io::Result<Self> {
+    /// Detects the compression from the first bytes. A byte order mark overrides `encoding`.
+    pub(super) fn new(mut input: Input, encoding: Option<&'static Encoding>) -> io::Result<Self> {
         let head = read_up_to(&mut input, 8)?;
         let input = Box::new(Cursor::new(head.clone()).chain(input));
         let mut is_compressed = true;
@@ -61,37 +56,64 @@ impl Lines {
             is_compressed = false;
             input
         };
-        Ok(Lines {
-            reader: BufReader::new(decoded),
-            position: Position::default(),
-            is_compressed,
-            has_ended: false,
-        })
+        // UTF-8 passes unchecked, because a container runtime can divide a line within a character.
+        let text = DecodeReaderBytesBuilder::new()
+            .encoding(encoding)
+            .bom_override(true)
+            .utf8_passthru(true)
+            .build(decoded);
+        let reader = BufReader::new(Box::new(text) as Input);
+        Ok(Lines { reader, number: 0, is_compressed, follows_return: false, has_ended: false })
     }
 
-    /// Skips to `position`. Returns false if the file has changed before it.
-    pub(super) fn seek(&mut self, position: Position) -> bool {
-        let mut positions = self.map_while(Result::ok).map(|line| line.position);
-        positions.find(|found| found.line >= position.line) == Some(position)
+    /// Appends the input up to LF, or up to CR if that `ends_at_return`. Returns that byte; `None` if the input ends first.
+    fn read_to_ending(&mut self, line: &mut Vec<u8>, ends_at_return: bool) -> io::Result<Option<u8>> {
+        loop {
+            let buffer = match self.reader.fill_buf() {
+                Ok([]) => return Ok(None),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                result => result?,
+            };
+            if std::mem::take(&mut self.follows_return) && buffer[0] == b'\n' {
+                self.reader.consume(1);
+                continue;
+            }
+            let end = memchr::memchr2(b'\n', if ends_at_return { b'\r' } else { b'\n' }, buffer);
+            let ending = end.map(|end| buffer[end]);
+            let len = end.unwrap_or(buffer.len());
+            line.extend_from_slice(&buffer[..len.min((LINE_BYTES_MAX as usize).saturating_sub(line.len()))]);
+            self.reader.consume(len + usize::from(end.is_some()));
+            if ending.is_some() {
+                return Ok(ending);
+            }
+        }
     }
 
     fn read_line(&mut self) -> io::Result<Line> {
         let mut bytes = Vec::new();
-        (&mut self.reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
-        let hash = xxh3_64_with_seed(&bytes, self.position.hash);
-        let has_newline = bytes.pop_if(|byte| *byte == b'\n').is_some();
-        let is_too_long = bytes.len() as u64 == LINE_BYTES_MAX;
-        if is_too_long {
-            self.reader.skip_until(b'\n')?;
+        let mut ending = self.read_to_ending(&mut bytes, true)?;
+        if ending == Some(b'\r') && !bytes.starts_with(b"{") && Output::parse(&bytes).is_some() {
+            // In the CRI format, CR is part of the application's output, as in a progress bar.
+            bytes.push(b'\r');
+            ending = self.read_to_ending(&mut bytes, false)?;
+            bytes.pop_if(|byte| *byte == b'\r');
         }
+        self.follows_return = ending == Some(b'\r');
         // If the file grows now, the rest of this line must not become a line of its own.
-        self.has_ended = !has_newline && !is_too_long;
-        bytes.pop_if(|byte| *byte == b'\r');
+        self.has_ended = ending.is_none();
+        let is_too_long = bytes.len() as u64 >= LINE_BYTES_MAX;
+        // A file that was truncated under its writer starts with a hole.
+        bytes.drain(..bytes.iter().take_while(|byte| **byte == 0).count());
+        // Files that were joined have a mark at the start of each.
         if bytes.starts_with(BYTE_ORDER_MARK) {
             bytes.drain(..BYTE_ORDER_MARK.len());
         }
-        self.position = Position { line: self.position.line + 1, hash };
-        Ok(Line { position: self.position, bytes: (!is_too_long).then_some(bytes), has_newline })
+        self.number += 1;
+        Ok(Line {
+            number: self.number,
+            bytes: (!is_too_long).then_some(bytes),
+            has_newline: ending.is_some(),
+        })
     }
 }
 
@@ -105,10 +127,7 @@ impl Iterator for Lines {
                 Ok(line) => return Some(Ok(line)),
                 Err(error) => {
                     self.has_ended = true;
-                    return Some(Err(anyhow!(
-                        "cannot read from line {} on: {error}",
-                        self.position.line + 1
-                    )));
+                    return Some(Err(anyhow!("cannot read from line {} on: {error}", self.number + 1)));
                 }
             }
         }

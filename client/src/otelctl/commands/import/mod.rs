@@ -1,17 +1,24 @@
-//! `otelctl import`: loads OTLP JSON lines and plain log files (`docs/import.md`).
+//! `otelctl import`: loads OTLP/JSON, log files and their exports as JSON or CSV (`docs/import.md`).
 //!
 //! A thread divides each file into chunks. They are sent concurrently, and reported and checkpointed in file order.
 
 #![allow(clippy::disallowed_methods, reason = "reads the operator's files, and is not simulated")]
 
-mod options;
 mod error;
-mod lines;
+mod date_order;
+mod options;
+mod source;
 mod container;
+mod lines;
+mod feed;
 mod layout;
 mod zones;
 mod timestamps;
+mod json;
+mod csv;
+mod entries;
 mod text;
+mod survey;
 mod records;
 mod otlp;
 mod reader;
@@ -31,7 +38,9 @@ use oteld_client::{Client, ClientError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::entries::Position;
 pub(crate) use self::options::ImportOptions;
+use self::options::Parsing;
 use self::reader::{Chunk, Cursor, Reader};
 use self::report::{Report, Summary};
 use self::sender::{Sender, check_access};
@@ -45,19 +54,26 @@ const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The ends of this many imports are kept per file: a week of one import a minute.
+const ENDS_MAX: usize = 10_080;
+
 pub(crate) async fn run(
     client: &Client,
     global: &GlobalOptions,
     options: &ImportOptions,
 ) -> Result<ExitCode, ClientError> {
     check_access(client).await?;
+    let parsing = &Parsing { needs_zone: !zones::is_machine_in_utc(), ..options.parsing.clone() };
     let mut summaries = Vec::new();
     let mut checkpoints = Vec::new();
     for path in &options.files {
         let report = Report::new(path.display().to_string(), progress_bar(path));
         let checkpoint = checkpoint_of(path, global, options);
-        let mut import = FileImport { options, report, checkpoint, unsaved: None };
-        let result = match import.open(path) {
+        let ends_file = source::name(path, parsing)
+            .and_then(|name| Checkpoint::of_input("ends", name, options.state_dir.as_deref()));
+        let ends = ends_file.as_ref().and_then(Checkpoint::load).unwrap_or_default();
+        let mut import = FileImport { options, report, checkpoint, unsaved: None, ends, ends_file };
+        let result = match import.open(path, parsing) {
             Ok(reader) => import.send(client, reader).await,
             Err(error) => {
                 import.report.fail(&error);
@@ -99,18 +115,24 @@ struct FileImport<'a> {
     checkpoint: Option<Checkpoint>,
     /// The last acknowledged point at which reading can resume, and the summary up to it, if it is ahead of the checkpoint.
     unsaved: Option<(Cursor, Summary)>,
+    /// The points at which imports of the file have ended, oldest first. Unlike the checkpoint, they outlive the import.
+    ends: Vec<Position>,
+    ends_file: Option<Checkpoint>,
 }
 
 impl FileImport<'_> {
-    fn open(&mut self, path: &Path) -> anyhow::Result<Reader> {
-        let parsing = &self.options.parsing;
+    fn open(&mut self, path: &Path, parsing: &Parsing) -> anyhow::Result<Reader> {
         let report = &mut self.report;
         let saved = self
             .checkpoint
             .as_ref()
             .filter(|_| !self.options.restart)
             .and_then(Checkpoint::load::<(Cursor, Summary)>);
-        let reader = Reader::open(path, parsing, saved.as_ref().map(|(cursor, _)| *cursor), &report.bar)?;
+        let cursor = saved.as_ref().map(|(cursor, _)| *cursor);
+        let reader = Reader::open(path, parsing, cursor, self.ends.iter().copied().collect(), &report.bar)?;
+        if let Some(line) = reader.header_after_title() {
+            report.note(&format!("the lines before the header in line {line} are not imported"));
+        }
         if let Some((cursor, summary)) = saved.filter(|(cursor, _)| *cursor == reader.start) {
             report.summary = summary;
             report.summary.error = None;
@@ -141,6 +163,9 @@ impl FileImport<'_> {
             tokio::select! {
                 Some(chunk) = chunks.recv(), if has_room => match chunk {
                     Ok(chunk) => {
+                        if let Some(end) = chunk.file_end {
+                            self.save_end(end);
+                        }
                         bytes += chunk.bytes();
                         in_flight.push_back(sender.send(chunk));
                     }
@@ -150,7 +175,6 @@ impl FileImport<'_> {
                     let chunk: Chunk = sent?;
                     bytes -= chunk.bytes();
                     self.report.add(chunk.lines, chunk.problems);
-                    self.report.summary.untimed_lines += chunk.untimed_lines;
                     self.report.summary.items.merge(chunk.stored);
                     if let Some(end) = chunk.end {
                         self.unsaved = Some((end, self.report.summary.clone()));
@@ -164,16 +188,17 @@ impl FileImport<'_> {
             }
         }
         thread.join().expect("the reader does not panic");
-        let Summary { imported_lines, failed_lines, untimed_lines, .. } = self.report.summary;
-        if 2 * untimed_lines > imported_lines + failed_lines && self.options.parsing.time_unix_nano.is_none()
-        {
-            self.report.note(&format!(
-                "warning: {untimed_lines} lines have no timestamp, and got the time of another line; describe their \
-                 timestamps with --time-format, such as {}",
-                options::TIME_FORMAT_EXAMPLE
-            ));
-        }
         Ok(())
+    }
+
+    /// Records where the file ends. A later import would otherwise store the last record again, if it has gained lines.
+    fn save_end(&mut self, end: Position) {
+        let Some(file) = self.ends_file.as_ref().filter(|_| !self.ends.contains(&end)) else { return };
+        self.ends.push(end);
+        self.ends.drain(..self.ends.len().saturating_sub(ENDS_MAX));
+        if let Err(error) = file.save(&self.ends) {
+            self.report.note(&format!("warning: cannot save where the file ends: {error}; pass --state-dir"));
+        }
     }
 
     fn save(&mut self) {

@@ -7,7 +7,9 @@ use chrono::FixedOffset;
 use chrono::format::{ParseError, StrftimeItems};
 use chrono_tz::Tz;
 use clap::{Args, ValueEnum, value_parser};
+use encoding_rs::Encoding;
 
+use super::date_order::DateOrder;
 use crate::time;
 
 #[derive(Args)]
@@ -20,7 +22,7 @@ Examples:
   otelctl import traces.jsonl.zst metrics.jsonl
   otelctl import --service nginx --attribute host.name=web-1 /var/log/nginx/access.log*
   otelctl import --time-zone Europe/Berlin /var/log/syslog
-  journalctl -o short-iso-precise | otelctl import --service journal -")]
+  journalctl --follow -o json | otelctl import --service journal -")]
 pub(crate) struct ImportOptions {
     /// Read these files, which may be compressed with gzip or zstd; `-` is standard input.
     #[arg(required = true, value_name = "FILE")]
@@ -47,7 +49,13 @@ pub(super) struct Parsing {
     /// Read the files in this format instead of detecting it.
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
-    /// Set `service.name` of text lines (default: the file name up to its first dot).
+    /// Decode the files from this encoding, such as windows-1252 (default: UTF-8, or UTF-16 with a byte order mark).
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    pub(super) encoding: Option<&'static Encoding>,
+    /// Recognize the input in a later import by this name (default: the host and the path; a pipe is always new).
+    #[arg(long, value_name = "NAME")]
+    pub(super) source: Option<String>,
+    /// Set `service.name` of text lines (default: a pod's container, or the file name up to its first dot).
     #[arg(long, value_name = "NAME")]
     pub(super) service: Option<String>,
     /// Add a resource attribute to text lines; repeatable.
@@ -59,10 +67,13 @@ pub(super) struct Parsing {
     /// Parse the timestamps of text lines with this strftime format, such as '%d.%m.%Y %H:%M:%S'.
     #[arg(long, value_name = "FORMAT", value_parser = time_format)]
     pub(super) time_format: Option<String>,
-    /// Take the time of JSON and logfmt lines from this field (default: `timestamp`, `time`, `ts` and others).
+    /// Take the time of JSON, logfmt and CSV lines from this field (default: `timestamp`, `time`, `ts` and others).
     #[arg(long, value_name = "KEY")]
     pub(super) time_field: Option<String>,
-    /// Interpret timestamps without a zone in this zone, such as Europe/Berlin (default: UTC).
+    /// Read dates such as 01/02/2026 in this order of day, month and year (default: the only one that fits the file).
+    #[arg(long, value_enum, value_name = "ORDER")]
+    pub(super) date_order: Option<DateOrder>,
+    /// Interpret timestamps without a zone in this zone, such as Europe/Berlin (default: UTC, if this machine uses it).
     #[arg(long, value_name = "ZONE", value_parser = time_zone, conflicts_with = "utc_offset")]
     pub(super) time_zone: Option<Tz>,
     /// Interpret timestamps without a zone at this fixed offset, such as +02:00.
@@ -74,12 +85,21 @@ pub(super) struct Parsing {
     /// Import a last line without a newline even if the file was modified within the last minute.
     #[arg(long)]
     pub(super) finished: bool,
+    /// Whether a timestamp without a zone needs an option, because the machine's zone is not UTC.
+    #[arg(skip)]
+    pub(super) needs_zone: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
     Otlp,
     Text,
+    Csv,
+}
+
+fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(name.as_bytes())
+        .ok_or("expected a name such as utf-8, utf-16le, windows-1252, latin1, shift_jis or gbk")
 }
 
 fn attribute(text: &str) -> Result<(String, String), &'static str> {

@@ -1,4 +1,4 @@
-//! Converts a line of OTLP/JSON to a request. The server validates the items.
+//! Converts an object of OTLP/JSON to a request. The server validates the items.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::error::LineError;
 use super::report::Items;
@@ -166,10 +166,10 @@ pub(super) fn is_otlp(line: &str) -> bool {
     matches!(key, Some("Metrics" | "Logs" | "Spans" | "_metrics" | "_logs" | "_spans"))
 }
 
-/// Builds the request of the line with this `number`, and describes its items; `None` if it has none. Log records
-/// without a timestamp get `time_unix_nano`.
+/// Builds a request, and describes its items; `None` if it has none. `place` is a hash that tells it from equal requests
+/// elsewhere. Log records without a timestamp get `time_unix_nano`.
 pub(super) fn request(
-    number: u64,
+    place: u64,
     line: Vec<u8>,
     time_unix_nano: Option<u64>,
 ) -> Result<Option<(ImportRequest, Items)>, LineError> {
@@ -207,8 +207,8 @@ pub(super) fn request(
         Some(time) => with_timestamps(&line, &untimed, time),
         None => line,
     };
-    let idempotency_key = format!("import-{number}-{:032x}", xxh3_128(&body));
-    Ok(Some((ImportRequest { signal, idempotency_key, record_offset: None, body: body.into() }, items)))
+    let idempotency_key = format!("import-{:032x}", xxh3_128_with_seed(&body, place));
+    Ok(Some((ImportRequest { signal, idempotency_key, body: body.into() }, items)))
 }
 
 /// Adds an observed time to `records`, and preserves all other bytes. The server would use the arrival time, which differs

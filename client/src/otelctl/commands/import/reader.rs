@@ -1,7 +1,7 @@
 //! Opens a file, detects its format, and divides it into chunks that can be sent independently.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -11,25 +11,19 @@ use anyhow::{anyhow, bail};
 use indicatif::ProgressBar;
 use oteld_client::import::ImportRequest;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::container::Output;
-use super::layout::{Layout, is_indented};
-use super::lines::{Input, Line, Lines, Position, TOO_LONG};
-use super::options::{Format, Parsing, TIME_FORMAT_EXAMPLE};
-use super::otlp;
+use super::entries::{Entries, Entry, Position, is_decisive};
+use super::feed::{Event, Feed, look_ahead};
+use super::lines::{Input, Lines};
+use super::options::{Format, Parsing};
 use super::records::{Joiner, Record};
 use super::report::{Items, Problem};
-use super::text::{self, TextBatch, TextState};
+use super::survey::Survey;
+use super::text::{TextBatch, TextState};
 use super::timestamps::TimestampParser;
-use crate::output::text::abbreviated;
+use super::{otlp, source};
 use crate::time::now_unix_nano;
-
-/// Limits on the lines that are buffered to find the first timestamp and the usual layout.
-const LOOKAHEAD_LINES_MAX: usize = 1000;
-const LOOKAHEAD_BYTES_MAX: usize = 1 << 20;
-
-/// An error shows this much of a line.
-const SHOWN_CHARS_MAX: usize = 160;
 
 /// A file is OTLP if one of this many first lines is. Its very first line may be malformed.
 const FORMAT_LINES: usize = 10;
@@ -49,14 +43,15 @@ pub(super) struct Cursor {
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) payload: Payload,
-    /// The number of lines that are not blank, and of those that have no timestamp although they are not indented.
+    /// The number of entries, which are lines that are not blank unless the file is a table or a JSON document.
     pub(super) lines: u64,
-    pub(super) untimed_lines: u64,
     pub(super) problems: Vec<Problem>,
     /// The items that the server has accepted.
     pub(super) stored: Items,
     /// `None` if reading cannot resume here, because a record may continue.
     pub(super) end: Option<Cursor>,
+    /// The end of the file, if the chunk has records that further lines could continue.
+    pub(super) file_end: Option<Position>,
 }
 
 #[derive(Debug)]
@@ -69,14 +64,7 @@ pub(super) enum Payload {
 
 impl Chunk {
     fn new(payload: Payload) -> Self {
-        Chunk {
-            payload,
-            lines: 0,
-            untimed_lines: 0,
-            problems: Vec::new(),
-            stored: Items::default(),
-            end: None,
-        }
+        Chunk { payload, lines: 0, problems: Vec::new(), stored: Items::default(), end: None, file_end: None }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -87,99 +75,152 @@ impl Chunk {
     }
 }
 
-/// An iterator over the chunks of a file. It ends after the first error.
-pub(super) struct Reader {
-    lines: Lines,
-    lookahead: VecDeque<anyhow::Result<Line>>,
+/// An open file or pipe.
+struct Opened {
+    entries: Entries,
     timestamps: TimestampParser,
-    resource: String,
+    is_pipe: bool,
     /// Whether a last line without a newline may be incomplete.
     may_grow: bool,
+}
+
+impl Opened {
+    fn new(path: &Path, options: &Parsing, bar: &ProgressBar) -> anyhow::Result<Self> {
+        let unreadable = |error: io::Error| anyhow!("cannot read the file: {error}");
+        let (input, modified) = open_input(path).map_err(unreadable)?;
+        bar.set_position(0);
+        let lines = Lines::new(Box::new(bar.wrap_read(input)), options.encoding).map_err(unreadable)?;
+        let now = now_unix_nano();
+        let is_active = modified.is_some_and(|time| now.saturating_sub(time) < ACTIVE_NANOS);
+        let may_grow = is_active && !lines.is_compressed && !options.finished;
+        let is_pipe = modified.is_none();
+        let timestamps = TimestampParser::new(options.clone(), modified.unwrap_or(now), now);
+        let feed = if is_pipe { Feed::of_pipe(lines) } else { Feed::File(lines) };
+        Ok(Opened { entries: Entries::new(feed, path, &timestamps)?, timestamps, is_pipe, may_grow })
+    }
+
+    /// Returns the initial state of a text file; `None` for an OTLP file or an empty one.
+    fn detect(&mut self, path: &Path, head: &[&Entry]) -> anyhow::Result<Option<TextState>> {
+        let options = self.timestamps.options.clone();
+        let first = Vec::from_iter(head.iter().filter_map(|entry| entry.text()).take(FORMAT_LINES));
+        match options.format {
+            _ if first.is_empty() => return Ok(None),
+            Some(Format::Otlp) => return Ok(None),
+            None if first.iter().any(|line| otlp::is_otlp(line)) => return Ok(None),
+            None if first.iter().any(|line| is_binary(line)) => bail!(
+                "the file is binary, or UTF-16 without a byte order mark; pass --encoding utf-16le, or --format text"
+            ),
+            _ => {}
+        }
+        let survey = Survey::new(head, &self.timestamps);
+        if options.date_order.is_none() {
+            let reopen = || Opened::new(path, &options, &ProgressBar::hidden());
+            let again = std::iter::once_with(reopen).take(usize::from(!self.is_pipe)).flatten();
+            let whole_file = again.flat_map(|opened| opened.entries).filter_map(Event::into_item);
+            self.timestamps.options.date_order = survey.date_order(&self.timestamps, whole_file);
+        }
+        survey.initial_state(&self.timestamps).map(Some)
+    }
+}
+
+/// An iterator over the chunks of a file. It ends after the first error.
+pub(super) struct Reader {
+    input: Opened,
+    lookahead: VecDeque<Event<Entry>>,
+    /// The name that tells this input from others with equal content.
+    source: String,
+    resource: BTreeMap<String, String>,
     /// The state at which reading started.
     pub(super) start: Cursor,
     /// `None` in an OTLP file.
     joiner: Option<Joiner>,
+    /// Whether the records so far must be sent without waiting for more.
+    is_due: bool,
+    file_end: Option<Position>,
     /// The read error that follows the remaining chunks.
     error: Option<anyhow::Error>,
 }
 
 impl Reader {
-    /// Opens a file at `cursor`, or at its start if the file has changed before the cursor.
+    /// Opens a file at `cursor`, or at its start if the file has changed before the cursor. No record continues past the
+    /// `earlier_ends` of its imports.
     pub(super) fn open(
         path: &Path,
         options: &Parsing,
         cursor: Option<Cursor>,
+        earlier_ends: BTreeSet<Position>,
         bar: &ProgressBar,
     ) -> anyhow::Result<Self> {
-        let unreadable = |error: io::Error| anyhow!("cannot read the file: {error}");
-        let (input, modified) = open_input(path).map_err(unreadable)?;
-        bar.set_position(0);
-        let lines = Lines::new(Box::new(bar.wrap_read(input))).map_err(unreadable)?;
-        let now = now_unix_nano();
-        let is_active = modified.is_some_and(|time| now.saturating_sub(time) < ACTIVE_NANOS);
-        let mut reader = Reader {
-            may_grow: is_active && !lines.is_compressed && !options.finished,
-            lines,
-            lookahead: VecDeque::new(),
-            timestamps: TimestampParser {
-                options: options.clone(),
-                modified_unix_nano: modified.unwrap_or(now),
+        let mut input = Opened::new(path, options, bar)?;
+        let lookahead = look_ahead(
+            &mut input.entries,
+            |entry| entry.content.as_ref().map_or(0, Vec::len),
+            |entry| {
+                entry.time.is_some() || entry.text().is_some_and(|text| is_decisive(&text, &input.timestamps))
             },
-            resource: text::resource(path, options),
-            start: cursor.unwrap_or_default(),
+        );
+        let text = input.detect(path, &Vec::from_iter(lookahead.iter().filter_map(Event::item)))?;
+        let mut reader = Reader {
+            input,
+            lookahead,
+            source: source::name(path, options).unwrap_or_else(source::unique_name),
+            resource: source::resource(path, options),
+            start: cursor.unwrap_or(Cursor { position: Position::default(), text }),
             joiner: None,
+            is_due: false,
+            file_end: None,
             error: None,
         };
-        match cursor {
-            Some(cursor) if reader.lines.seek(cursor.position) => bar.reset_eta(),
-            Some(_) => return Reader::open(path, options, None, bar),
-            None => reader.start.text = reader.detect(options)?,
+        if let Some(cursor) = cursor {
+            if !reader.skip_to(cursor.position) {
+                return Reader::open(path, options, None, earlier_ends, bar);
+            }
+            bar.reset_eta();
         }
         let Cursor { position, text } = reader.start;
-        reader.joiner = text
-            .map(|state| Joiner::new(reader.timestamps.clone(), reader.resource.clone(), position, state));
+        reader.joiner =
+            text.map(|state| Joiner::new(reader.input.timestamps.clone(), earlier_ends, position, state));
         Ok(reader)
     }
 
-    /// Returns the initial state of a text file; `None` for an OTLP file or an empty one.
-    fn detect(&mut self, options: &Parsing) -> anyhow::Result<Option<TextState>> {
-        let mut bytes = 0;
-        while self.lookahead.len() < LOOKAHEAD_LINES_MAX
-            && bytes < LOOKAHEAD_BYTES_MAX
-            && let Some(line) = self.lines.next()
-        {
-            bytes += line.iter().flat_map(|line| &line.bytes).map(Vec::len).sum::<usize>();
-            self.lookahead.push_back(line);
-        }
-        let head = self.lookahead.iter().flatten().filter_map(|line| line.bytes.as_deref());
-        let head: Vec<Cow<'_, str>> = head.map(String::from_utf8_lossy).collect();
-        let first = || head.iter().take(FORMAT_LINES);
-        match options.format {
-            _ if head.is_empty() => return Ok(None),
-            Some(Format::Otlp) => return Ok(None),
-            None if first().any(|line| otlp::is_otlp(line)) => return Ok(None),
-            None if first().any(|line| line.contains('\0')) => {
-                bail!(
-                    "the file is binary or UTF-16; convert it to UTF-8 text or OTLP/JSON, or pass --format text"
-                );
-            }
-            _ => {}
-        }
-        initial_state(&head, &self.timestamps).map(Some)
+    /// Returns the number of a table's header line, if other lines precede it.
+    pub(super) fn header_after_title(&self) -> Option<u64> {
+        self.input.entries.header_after_title()
     }
 
-    fn next_line(&mut self) -> Option<Line> {
-        let line = self.lookahead.pop_front().or_else(|| self.lines.next())?;
-        line.map_err(|error| self.error = Some(error)).ok()
+    /// Returns false if the file has changed before `position`.
+    fn skip_to(&mut self, position: Position) -> bool {
+        while let Some(entry) = self.next_entry().filter(|entry| entry.position.index <= position.index) {
+            if entry.position == position {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn next_event(&mut self) -> Option<Event<Entry>> {
+        self.lookahead.pop_front().or_else(|| self.input.entries.next())
+    }
+
+    fn next_entry(&mut self) -> Option<Entry> {
+        loop {
+            match self.next_event()? {
+                Event::Item(entry) => return Some(entry),
+                Event::Failed(error) => self.error = Some(error),
+                Event::Tick | Event::Pause => {}
+            }
+        }
     }
 
     fn next_request(&mut self) -> Option<Chunk> {
-        let Line { position, bytes, .. } = self.next_line()?;
+        let Entry { position, content, .. } = self.next_entry()?;
         let line = position.line;
         let end = Some(Cursor { position, text: None });
         let mut chunk = Chunk { lines: 1, end, ..Chunk::new(Payload::Text(TextBatch::default())) };
-        let default_time = self.timestamps.options.time_unix_nano;
-        match bytes.ok_or(TOO_LONG).and_then(|bytes| otlp::request(line, bytes, default_time)) {
+        let default_time = self.input.timestamps.options.time_unix_nano;
+        // Unlike the hash of the position, this survives the correction of an earlier line.
+        let place = xxh3_64_with_seed(self.source.as_bytes(), position.index);
+        match content.and_then(|bytes| otlp::request(place, bytes, default_time)) {
             Ok(Some((request, items))) => chunk.payload = Payload::Otlp { line, request, items },
             Ok(None) => chunk.problems.push(Problem::warning(line, "the request has no items".to_owned())),
             Err(cause) => chunk.problems.push(Problem::failure(line, cause.to_string())),
@@ -187,29 +228,41 @@ impl Reader {
         Some(chunk)
     }
 
-    fn next_record(&mut self) -> Option<Record> {
+    /// Returns `None` at the end of the file, or if the caller `has_records` that are due.
+    fn next_record(&mut self, has_records: bool) -> Option<Record> {
         loop {
             if let Some(record) = self.joiner.as_mut()?.pop() {
                 return Some(record);
             }
-            let line = self.next_line();
+            if std::mem::take(&mut self.is_due) && has_records {
+                return None;
+            }
+            let event = self.next_event();
             let joiner = self.joiner.as_mut()?;
-            let Some(line) = line else {
-                // A file that cannot be read to its end may be complete in the next run.
-                joiner.finish(self.may_grow || self.error.is_some());
-                return joiner.pop();
-            };
-            joiner.push(line, self.may_grow);
+            match event {
+                Some(Event::Item(entry)) => joiner.push(entry, self.input.may_grow),
+                Some(Event::Failed(error)) => self.error = Some(error),
+                Some(Event::Tick) => self.is_due = true,
+                Some(Event::Pause) => {
+                    joiner.flush();
+                    self.is_due = true;
+                }
+                None => {
+                    // A file that cannot be read to its end may be complete in the next run.
+                    self.file_end =
+                        joiner.finish(self.input.may_grow || self.error.is_some()).or(self.file_end);
+                    return joiner.pop();
+                }
+            }
         }
     }
 
-    /// A failed record ends the batch, because the positions of a batch are consecutive.
+    /// A failed record ends the batch, so that the lines of a batch are consecutive.
     fn next_batch(&mut self) -> Option<Chunk> {
-        let mut batch = TextBatch::new(self.resource.clone());
+        let mut batch = TextBatch::new(&self.resource);
         let mut chunk = Chunk::new(Payload::Text(TextBatch::default()));
-        while let Some(mut record) = self.next_record() {
+        while let Some(mut record) = self.next_record(chunk.lines > 0) {
             chunk.lines += record.line_count;
-            chunk.untimed_lines += record.untimed_lines;
             chunk.end = record.end.map(|(position, state)| Cursor { position, text: Some(state) });
             let time = match record.time {
                 Ok(time) => time,
@@ -220,59 +273,26 @@ impl Reader {
             };
             chunk.problems.append(&mut record.warnings);
             let body = String::from_utf8_lossy(&record.body);
-            if let Cow::Owned(_) = body {
-                let cause = "invalid UTF-8 was replaced by U+FFFD".to_owned();
-                chunk.problems.push(Problem::warning(*record.lines.start(), cause));
+            let mut values = record.attributes.values();
+            if matches!(body, Cow::Owned(_))
+                || values.any(|value| value.contains(char::REPLACEMENT_CHARACTER))
+            {
+                let cause = "invalid UTF-8 was replaced by U+FFFD; --encoding names another encoding, such as windows-1252";
+                chunk.problems.push(Problem::warning(*record.lines.start(), cause.to_owned()));
             }
-            if batch.push(&record, time, &body) {
+            if batch.push(&record, &self.source, time, &body) {
                 break;
             }
         }
         chunk.payload = Payload::Text(batch);
+        chunk.file_end = self.file_end;
         (chunk.lines > 0).then_some(chunk)
     }
 }
 
-/// Derives the usual layout of a text file, and the time of the lines before its first timestamp, from its first lines.
-fn initial_state(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> anyhow::Result<TextState> {
-    let written = |line: &str| Output::parse(line.as_bytes()).map(|output| output.time_unix_nano);
-    let plain = head.iter().filter(|line| written(line).is_none()).map(|line| (line, timestamps.find(line)));
-    let found: Vec<_> =
-        plain.filter(|(line, found)| found.is_some() || !is_indented(line)).map(|of| of.1).collect();
-    let usual = Layout::usual(&Vec::from_iter(found.iter().map(|of| of.as_ref().map(|of| of.layout))));
-    let own = found.iter().flatten().filter(|of| of.layout.is_header || Some(of.layout) == usual);
-    let times: Vec<_> = own.map(|timestamp| timestamps.resolve(timestamp, None)).collect();
-    let first_written = || head.iter().find_map(|line| written(line));
-    let first_own = || times.iter().flatten().next().map(|moment| moment.unix_nano);
-    if let Some(time) = timestamps.options.time_unix_nano.or_else(first_own).or_else(first_written) {
-        return Ok(TextState::new(time, usual));
-    }
-    if let Some(error) = times.into_iter().find_map(Result::err) {
-        return Err(error.into());
-    }
-    bail!(missing_timestamps(head, timestamps))
-}
-
-/// Describes a file without recognized timestamps: what was looked for, a line of the file, and the options that help.
-fn missing_timestamps(head: &[Cow<'_, str>], timestamps: &TimestampParser) -> String {
-    let mut message = "found no timestamp".to_owned();
-    if let Some(format) = &timestamps.options.time_format {
-        message += &format!(" of the format '{format}'");
-    }
-    if let Some(field) = &timestamps.options.time_field {
-        message += &format!(" in the field '{field}'");
-    }
-    let line = head.iter().find(|line| !line.trim().is_empty()).map_or("", |line| line.trim_end());
-    format!(
-        "{message} in the first {} lines, such as:\n    {}\n\
-         Pass one of these:\n  \
-           --time-format FORMAT  the strftime format, such as {TIME_FORMAT_EXAMPLE}\n  \
-           --time-field KEY      the JSON or logfmt field that has the time\n  \
-           --time TIME           a fixed time for all lines, such as {}",
-        head.len(),
-        abbreviated(line, SHOWN_CHARS_MAX),
-        crate::time::format(timestamps.modified_unix_nano)
-    )
+/// A stray NUL, or padding at the end, leaves a line text.
+fn is_binary(line: &str) -> bool {
+    line.trim_end_matches('\0').matches('\0').count() > 2
 }
 
 /// Returns the input, and its modification time in Unix nanoseconds if it is a regular file.

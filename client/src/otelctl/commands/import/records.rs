@@ -1,19 +1,20 @@
 //! Joins the lines of a text file into log records: stack traces, other continuation lines and partial container lines.
 //!
-//! A record gets its time and position at its first line, and only earlier lines decide whether a line starts a record.
-//! A file that grows therefore changes nothing but the tail of its last records, which the server then replaces.
+//! A record gets its time and identity at its first line, and only earlier lines decide whether a line starts a record.
+//! No record continues past the point at which an earlier import ended, so a file that grows changes no stored record.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+use oteld_query::logql::stated_level;
 use regex::bytes::Regex;
 
 use super::container::{Output, Stream};
+use super::entries::{Entry, Position};
 use super::error::LineError;
-use super::lines::{Line, Position, TOO_LONG};
 use super::report::Problem;
-use super::text::{LineTime, Slot, TextState};
+use super::text::{LineTime, NO_TIMESTAMP, TextState};
 use super::timestamps::TimestampParser;
 
 /// A record ends this many lines of the file after its first. Java prints up to 1,024 frames of a stack.
@@ -30,20 +31,33 @@ const GO_PANICS: [&[u8]; 2] = [b"panic: ", b"fatal error: "];
 
 /// A line that continues any record.
 static CONTINUATION: LazyLock<Regex> = LazyLock::new(|| pattern(r"^(?:[ \t}\])]|Caused by:)"));
-/// The first line of a stack trace, and a line that may have logged it.
+/// The first line of a stack trace.
 static EXCEPTION: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"^(?:[\w.$]*(?:Exception|Error)(?::|$)|Traceback \(most recent call last\))"));
-static FAILURE: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"\b(?:WARN|WARNING|ERROR|SEVERE|CRITICAL|FATAL)\b"));
 
 fn pattern(text: &str) -> Regex {
     Regex::new(&format!("(?-u){text}")).expect("the pattern is valid")
 }
 
+/// Returns whether a line may have logged an exception.
+fn is_failure(line: &[u8]) -> bool {
+    stated_level(&String::from_utf8_lossy(line))
+        .is_some_and(|level| !["trace", "debug", "info"].contains(&level))
+}
+
+/// What tells a record from an equal one.
+#[derive(Debug)]
+pub(super) enum Identity {
+    /// The hash of its file up to its first line.
+    Position(u64),
+    /// The id that its format gives it.
+    Own(String),
+}
+
 /// One or more lines that become a log record.
 #[derive(Debug)]
 pub(super) struct Record {
-    pub(super) slot: Slot,
+    pub(super) identity: Identity,
     /// Unix nanoseconds, or the reason why the record is not imported.
     pub(super) time: Result<u64, LineError>,
     pub(super) body: Vec<u8>,
@@ -51,8 +65,6 @@ pub(super) struct Record {
     /// The numbers of the first and the last line. Lines of another stream can lie between them.
     pub(super) lines: RangeInclusive<u64>,
     pub(super) line_count: u64,
-    /// The number of lines that have no timestamp, although they are not indented.
-    pub(super) untimed_lines: u64,
     pub(super) warnings: Vec<Problem>,
     /// The state from which reading can resume after this record; `None` if a later record has begun before its end, or if
     /// the file ends.
@@ -90,10 +102,6 @@ impl Piece {
     fn written_unix_nano(&self) -> Option<u64> {
         if let LineTime::Written(time) = self.time { Some(time) } else { None }
     }
-
-    fn is_untimed(&self) -> bool {
-        matches!(self.time, LineTime::Absent | LineTime::Doubtful) && !self.content[0].is_ascii_whitespace()
-    }
 }
 
 impl Pending {
@@ -120,7 +128,7 @@ impl Pending {
             || self.has_traceback
                 && (is_in_frames || is_chain(line) || is_chain(&body[self.last_line_start..]))
             || GO_PANICS.iter().any(|start| body.starts_with(start))
-            || self.last_line_start == 0 && EXCEPTION.is_match(line) && FAILURE.is_match(body)
+            || self.last_line_start == 0 && EXCEPTION.is_match(line) && is_failure(body)
     }
 
     fn has_paused(&self, now_unix_nano: u64) -> bool {
@@ -128,18 +136,29 @@ impl Pending {
             && self.written_unix_nano.is_some_and(|last| last.abs_diff(now_unix_nano) > PAUSE_NANOS_MAX)
     }
 
+    /// Adds a further line, which takes the record's time. Only for a stack trace is that beyond doubt.
+    fn continue_with(&mut self, piece: Piece) {
+        let is_doubtful = matches!(piece.time, LineTime::Absent)
+            && !EXCEPTION.is_match(&piece.content)
+            && !self.is_stack_trace_with(&piece.content);
+        self.append(piece);
+        if is_doubtful {
+            self.warn(NO_TIMESTAMP);
+        }
+    }
+
     fn append(&mut self, piece: Piece) {
         let record = &mut self.record;
         if record.line_count > 0 && !self.is_partial {
             // The reader skips the blank lines of a plain file.
-            let skipped = if self.stream.is_none() { piece.number - record.lines.end() - 1 } else { 0 };
+            let skipped =
+                if self.stream.is_none() { piece.number.saturating_sub(record.lines.end() + 1) } else { 0 };
             record.body.resize(record.body.len() + 1 + self.blank_lines + skipped as usize, b'\n');
             self.last_line_start = record.body.len();
         }
         record.body.extend(&piece.content);
         record.lines = *record.lines.start()..=piece.number;
         record.line_count += 1;
-        record.untimed_lines += u64::from(piece.is_untimed());
         self.has_traceback |= piece.content.starts_with(PYTHON_TRACEBACK);
         self.written_unix_nano = piece.written_unix_nano();
         (self.is_partial, self.blank_lines) = (piece.is_partial, 0);
@@ -153,10 +172,13 @@ impl Pending {
 /// Takes the lines of a file, and emits its records in the order of their first lines.
 pub(super) struct Joiner {
     timestamps: TimestampParser,
-    resource: String,
-    /// The end of the last line, and the state after it.
+    /// The points at which earlier imports of the file ended.
+    earlier_ends: BTreeSet<Position>,
+    /// The last line, and the state after it.
     position: Position,
     state: TextState,
+    /// The last line that a record has taken.
+    last_taken: Position,
     /// The size of the content that has been added to records.
     bytes_read: u64,
     pending: VecDeque<Pending>,
@@ -167,41 +189,44 @@ impl Joiner {
     /// Starts after `position`, where no record may be open.
     pub(super) fn new(
         timestamps: TimestampParser,
-        resource: String,
+        earlier_ends: BTreeSet<Position>,
         position: Position,
         state: TextState,
     ) -> Self {
         let (pending, ready) = Default::default();
-        Joiner { timestamps, resource, position, state, bytes_read: 0, pending, ready }
+        Joiner {
+            timestamps,
+            earlier_ends,
+            position,
+            state,
+            last_taken: position,
+            bytes_read: 0,
+            pending,
+            ready,
+        }
     }
 
-    /// Adds the next line. If the file `may_grow`, a line without a newline fails.
-    pub(super) fn push(&mut self, Line { position, bytes, has_newline }: Line, may_grow: bool) {
-        let end = (std::mem::replace(&mut self.position, position), self.state);
-        let number = position.line;
-        let failed = |cause: LineError| {
-            let time = LineTime::Failed(cause);
-            Piece {
-                number,
-                content: Vec::new(),
-                stream: None,
-                is_partial: false,
-                time,
-                attributes: BTreeMap::new(),
-            }
-        };
-        let is_readable = bytes.is_some() && (has_newline || !may_grow);
-        let piece = match bytes {
-            Some(bytes) if is_readable => self.read(number, bytes),
-            Some(_) => failed(LineError::NoNewline),
-            None => failed(TOO_LONG),
-        };
+    /// Adds the next entry. If the file `may_grow`, an incomplete one fails.
+    pub(super) fn push(&mut self, mut entry: Entry, may_grow: bool) {
+        if self.earlier_ends.contains(&self.position) {
+            self.close();
+        }
+        let end = (std::mem::replace(&mut self.position, entry.position), self.state);
+        if may_grow && !entry.is_complete {
+            entry.content = Err(LineError::NoNewline);
+        } else {
+            self.last_taken = entry.position;
+        }
+        // A failed line, and a record that its format delimits, take no further lines.
+        let is_line = entry.content.is_ok() && entry.time.is_none();
+        let identity = entry.id.take().map_or(Identity::Position(entry.position.hash), Identity::Own);
+        let piece = self.read(entry);
 
         // Only the latest record of the line's stream can be continued.
         let has_timestamps = self.state.has_timestamps();
         let latest =
             self.pending.iter_mut().rev().find(|of| of.stream == piece.stream).filter(|of| of.is_open);
-        let is_blank = is_readable && !piece.is_partial && piece.content.trim_ascii().is_empty();
+        let is_blank = is_line && !piece.is_partial && piece.content.trim_ascii().is_empty();
         match latest {
             Some(latest) if is_blank && !latest.is_partial => {
                 latest.blank_lines += 1;
@@ -215,22 +240,44 @@ impl Joiner {
         self.emit_ended(&piece, end);
         let bytes = piece.content.len() as u64;
         match self.pending.iter_mut().rev().find(|of| of.stream == piece.stream).filter(|of| of.is_open) {
-            Some(latest) => latest.append(piece),
-            None => self.start(piece, is_readable),
+            Some(latest) => latest.continue_with(piece),
+            None => self.start(piece, identity, is_line),
         }
         self.bytes_read += bytes;
     }
 
-    fn read(&self, number: u64, line: Vec<u8>) -> Piece {
-        if let Some(Output { time_unix_nano, stream, content, is_partial, mut attributes }) =
-            Output::parse(&line)
-        {
-            attributes.insert("log.iostream".to_owned(), stream.name().to_owned());
-            let time = LineTime::Written(time_unix_nano);
-            return Piece { number, content, stream: Some(stream), is_partial, time, attributes };
+    fn read(&self, Entry { position, content, time, attributes, .. }: Entry) -> Piece {
+        let number = position.line;
+        let (time, content) = match (content, time) {
+            (Err(cause), _) => (LineTime::Failed(cause), Vec::new()),
+            (Ok(content), Some(time)) => (self.state.time_of_value(&time, &self.timestamps), content),
+            (Ok(line), None) => {
+                if let Some(Output { time_unix_nano, stream, content, is_partial, mut attributes }) =
+                    Output::parse(&line)
+                {
+                    attributes.insert("log.iostream".to_owned(), stream.name().to_owned());
+                    let time = LineTime::Written(time_unix_nano);
+                    return Piece { number, content, stream: Some(stream), is_partial, time, attributes };
+                }
+                (self.state.time_of(&String::from_utf8_lossy(&line), &self.timestamps), line)
+            }
+        };
+        Piece { number, content, stream: None, is_partial: false, time, attributes }
+    }
+
+    /// Ends all records, except those whose last line is partial.
+    fn close(&mut self) {
+        for pending in &mut self.pending {
+            pending.is_open &= pending.is_partial;
         }
-        let time = self.state.time_of(&String::from_utf8_lossy(&line), &self.timestamps);
-        Piece { number, content: line, stream: None, is_partial: false, time, attributes: BTreeMap::new() }
+    }
+
+    /// Emits the records so far, because a pipe has paused.
+    pub(super) fn flush(&mut self) {
+        self.close();
+        while let Some(oldest) = self.pending.pop_front_if(|oldest| !oldest.is_open) {
+            self.ready.push_back(oldest.record);
+        }
     }
 
     /// Emits the oldest records that neither `next` nor a later line can continue. `end` is the state before `next`.
@@ -251,18 +298,19 @@ impl Joiner {
         }
     }
 
-    fn start(&mut self, mut piece: Piece, is_open: bool) {
+    fn start(&mut self, mut piece: Piece, identity: Identity, is_open: bool) {
         let number = piece.number;
-        let warnings =
-            Vec::from_iter(piece.time.warning().map(|cause| Problem::warning(number, cause.to_owned())));
+        let has_given_time = self.timestamps.options.time_unix_nano.is_some() && !self.state.has_timestamps();
+        let is_untimed = matches!(piece.time, LineTime::Absent) && !has_given_time;
+        let warning = piece.time.warning().or(is_untimed.then_some(NO_TIMESTAMP));
+        let warnings = Vec::from_iter(warning.map(|cause| Problem::warning(number, cause.to_owned())));
         let record = Record {
-            slot: self.state.next_slot(&piece.content, &self.resource),
+            identity,
             time: self.state.next_time(&piece.time),
             body: Vec::new(),
             attributes: std::mem::take(&mut piece.attributes),
             lines: number..=number,
             line_count: 0,
-            untimed_lines: 0,
             warnings,
             end: None,
         };
@@ -282,7 +330,9 @@ impl Joiner {
     }
 
     /// Emits the remaining records at the end of the file. If it `may_grow`, a record that ends in a partial line fails.
-    pub(super) fn finish(&mut self, may_grow: bool) {
+    /// Returns the point past which no record may continue in a later import; `None` if there are no records.
+    pub(super) fn finish(&mut self, may_grow: bool) -> Option<Position> {
+        let end = (!self.pending.is_empty()).then_some(self.last_taken);
         for mut pending in self.pending.drain(..) {
             if pending.is_partial && may_grow {
                 pending.record.time = Err(LineError::Partial);
@@ -291,6 +341,7 @@ impl Joiner {
             }
             self.ready.push_back(pending.record);
         }
+        end
     }
 
     /// Returns the next complete record, if there is one.

@@ -123,8 +123,6 @@ pub(super) struct Summary {
     pub(super) imported_lines: u64,
     pub(super) failed_lines: u64,
     pub(super) warnings: u64,
-    /// The number of text lines that have no timestamp, although they are not indented.
-    pub(super) untimed_lines: u64,
     /// The items that the server has accepted.
     pub(super) items: Items,
     /// The reason why the file was not read to its end.

@@ -17,12 +17,7 @@ const REQUEST_REJECTED: usize = usize::MAX;
 
 /// Sends an empty request, so that a wrong endpoint, token or tenant is neither retried nor blamed on lines.
 pub(super) async fn check_access(client: &Client) -> Result<(), ClientError> {
-    let empty = ImportRequest {
-        signal: Signal::Logs,
-        idempotency_key: String::new(),
-        record_offset: None,
-        body: "{}".into(),
-    };
+    let empty = ImportRequest { signal: Signal::Logs, idempotency_key: String::new(), body: "{}".into() };
     match client.import(&empty).await {
         Err(ClientError::Refused { url, status: 404, .. }) => Err(ClientError::Unexpected {
             url,

@@ -1,43 +1,43 @@
-//! Assigns times and positions to the records of a text file, and batches them.
+//! Assigns times to the records of a text file, and batches them.
 //!
-//! The time, key and position of a record never depend on the lines that are appended later, or on how the lines
-//! are batched. That makes a repeated import exact.
+//! The time and the uid of a record never depend on the lines that are appended later, or on how the lines are batched.
+//! That makes a repeated import exact.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
-use std::path::Path;
 
-use oteld_api::import::BLOCK_RECORDS;
 use oteld_client::import::ImportRequest;
 use oteld_types::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use super::error::LineError;
 use super::layout::Layout;
-use super::options::Parsing;
-use super::records::Record;
+use super::records::{Identity, Record};
 use super::timestamps::TimestampParser;
 use super::zones::{Assumption, Moment};
+use crate::output::text::abbreviated;
 
-/// A batch is sent when it reaches this size.
+/// A batch is sent when it reaches one of these sizes.
 const BATCH_BYTES: usize = 1 << 20;
+const BATCH_RECORDS: usize = 1024;
 
 /// A timestamp with an unusual layout is not the time of its line if it is this much earlier than the previous one.
 const DISORDER_NANOS_MAX: u64 = 300_000_000_000;
 
-/// Returns the OTLP/JSON resource of a file's records. The default service name survives rotation and compression.
-pub(super) fn resource(path: &Path, options: &Parsing) -> String {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let stem = name.split('.').find(|part| !["", "-"].contains(part)).unwrap_or("unknown_service");
-    let mut attributes = BTreeMap::from([("service.name", stem)]);
-    attributes.extend(options.attributes.iter().map(|(key, value)| (&**key, &**value)));
-    attributes.extend(options.service.as_deref().map(|service| ("service.name", service)));
-    json!({ "attributes": key_values(attributes) }).to_string()
-}
+/// An error shows this much of a cell.
+const SHOWN_CHARS_MAX: usize = 40;
 
-fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Value {
+/// The server stores a record once per value of this attribute and content.
+const UID_ATTRIBUTE: &str = "log.record.uid";
+/// The server does not store a uid with this prefix, which would make each record a series of its own in LogQL.
+const UID_PREFIX: &str = "otelctl-import:";
+
+pub(super) const NO_TIMESTAMP: &str = "the line has no recognized timestamp, and gets the time of its neighbour; --time-format describes other formats";
+
+/// Returns OTLP/JSON attributes.
+fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Value {
     pairs.into_iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
 }
 
@@ -76,30 +76,9 @@ impl LineTime {
     }
 }
 
-/// The position of a record in its file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Slot {
-    index: u64,
-    /// Hashes of the resource with the file's first line, and of the block's first line.
-    file_hash: u64,
-    block_hash: u64,
-}
-
-impl Slot {
-    fn offset(self) -> u32 {
-        (self.index % u64::from(BLOCK_RECORDS)) as u32
-    }
-
-    fn key(self) -> String {
-        let block = self.index / u64::from(BLOCK_RECORDS);
-        format!("import-{:016x}-{block}-{:016x}", self.file_hash, self.block_hash)
-    }
-}
-
 /// The state that a record inherits from the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct TextState {
-    next: Slot,
     /// The last distinct timestamps in Unix nanoseconds, each with the number of records that have used it. The first is
     /// the current one. Access logs are slightly out of order, and return to the others.
     recent: [(u64, u64); 16],
@@ -111,27 +90,56 @@ pub(super) struct TextState {
 impl TextState {
     /// `time_unix_nano` applies to the lines before the first timestamp.
     pub(super) fn new(time_unix_nano: u64, usual_layout: Option<Layout>) -> Self {
-        TextState { recent: [(time_unix_nano, 0); _], usual_layout, ..TextState::default() }
+        TextState { recent: [(time_unix_nano, 0); _], usual_layout, last_layout: None }
     }
 
     pub(super) fn has_timestamps(&self) -> bool {
         self.last_layout.is_some()
     }
 
+    /// Returns the time against which the next timestamp is resolved.
+    fn reference(&self, timestamps: &TimestampParser) -> Option<u64> {
+        // Without --time, the first timestamp would be resolved against itself.
+        (self.has_timestamps() || timestamps.options.time_unix_nano.is_some()).then_some(self.recent[0].0)
+    }
+
+    /// Reads the timestamp that a format keeps apart from the message.
+    pub(super) fn time_of_value(&self, value: &str, timestamps: &TimestampParser) -> LineTime {
+        let Some(timestamp) = timestamps.in_value(value) else {
+            return LineTime::Failed(LineError::NotATimestamp { text: abbreviated(value, SHOWN_CHARS_MAX) });
+        };
+        let resolved = timestamps.resolve(&timestamp, self.reference(timestamps));
+        resolved.map_or_else(LineTime::Failed, |moment| LineTime::Own(moment, timestamp.layout))
+    }
+
+    /// Tells a record that starts with stray spaces from a continuation line that starts with a date.
+    fn time_of_indented(&self, line: &str, timestamps: &TimestampParser) -> LineTime {
+        let unindented = line.strip_prefix([' ', '\u{a0}']).map(str::trim_start);
+        let found = unindented.and_then(|line| timestamps.find(line));
+        let Some(timestamp) = found.filter(|found| Some(found.layout) == self.usual_layout) else {
+            return LineTime::Absent;
+        };
+        match timestamps.resolve(&timestamp, self.reference(timestamps)) {
+            Ok(moment) if self.is_near(moment) => LineTime::Own(moment, timestamp.layout),
+            _ => LineTime::Doubtful,
+        }
+    }
+
+    fn is_near(&self, moment: Moment) -> bool {
+        moment.unix_nano.abs_diff(self.recent[0].0) <= DISORDER_NANOS_MAX
+    }
+
     /// Decides whether the next line has a time of its own.
     pub(super) fn time_of(&self, line: &str, timestamps: &TimestampParser) -> LineTime {
-        let Some(timestamp) = timestamps.find(line) else { return LineTime::Absent };
+        let Some(timestamp) = timestamps.find(line) else { return self.time_of_indented(line, timestamps) };
         let layout = timestamp.layout;
         let is_expected = [self.usual_layout, self.last_layout].contains(&Some(layout));
         let (previous, _) = self.recent[0];
         let is_first = !self.has_timestamps();
-        // Without --time, the first timestamp would be resolved against itself.
-        let reference = (!is_first || timestamps.options.time_unix_nano.is_some()).then_some(previous);
-        let resolved = timestamps.resolve(&timestamp, reference);
+        let resolved = timestamps.resolve(&timestamp, self.reference(timestamps));
         if !is_expected && !layout.is_header {
             let is_similar = self.usual_layout.is_some_and(|usual| layout.resembles(usual));
-            let is_near = |moment: &Moment| moment.unix_nano.abs_diff(previous) <= DISORDER_NANOS_MAX;
-            let moment = resolved.ok().filter(|moment| is_similar && is_near(moment));
+            let moment = resolved.ok().filter(|moment| is_similar && self.is_near(*moment));
             return moment.map_or(LineTime::Absent, |moment| LineTime::Own(moment, layout));
         }
         match resolved {
@@ -161,20 +169,6 @@ impl TextState {
         self.recent[0] = (time, uses + 1);
         Ok(time + uses)
     }
-
-    /// Returns the position of the next record. A failed record has one too, so that a run with corrected options finds
-    /// the others in their places.
-    pub(super) fn next_slot(&mut self, first_line: &[u8], resource: &str) -> Slot {
-        if self.next.offset() == 0 {
-            self.next.block_hash = xxh3_64(first_line);
-        }
-        if self.next.index == 0 {
-            self.next.file_hash = xxh3_64_with_seed(resource.as_bytes(), self.next.block_hash);
-        }
-        let slot = self.next;
-        self.next.index += 1;
-        slot
-    }
 }
 
 /// A record in a batch.
@@ -186,49 +180,49 @@ pub(super) struct EncodedRecord {
     json: String,
 }
 
-/// Consecutive records of one block.
+/// Consecutive records of a file.
 #[derive(Debug, Default)]
 pub(super) struct TextBatch {
     resource: String,
-    first: Slot,
     pub(super) records: Vec<EncodedRecord>,
     pub(super) bytes: usize,
 }
 
 impl TextBatch {
-    pub(super) fn new(resource: String) -> Self {
-        TextBatch { resource, ..TextBatch::default() }
+    pub(super) fn new(resource: &BTreeMap<String, String>) -> Self {
+        TextBatch {
+            resource: json!({ "attributes": key_values(resource) }).to_string(),
+            ..TextBatch::default()
+        }
     }
 
-    /// Adds a record with its time and its body as text, and returns whether the batch is full.
-    pub(super) fn push(&mut self, record: &Record, time_unix_nano: u64, body: &str) -> bool {
-        if self.records.is_empty() {
-            self.first = record.slot;
-        }
+    /// Adds a record of the input named `source`, with its time and its body as text. Returns whether the batch is full.
+    pub(super) fn push(&mut self, record: &Record, source: &str, time_unix_nano: u64, body: &str) -> bool {
+        let hash = match &record.identity {
+            Identity::Position(hash) => xxh3_128_with_seed(source.as_bytes(), *hash),
+            Identity::Own(id) => xxh3_128(id.as_bytes()),
+        };
+        let mut attributes = record.attributes.clone();
+        attributes.entry(UID_ATTRIBUTE.to_owned()).or_insert_with(|| format!("{UID_PREFIX}{hash:032x}"));
+        let attributes = key_values(&attributes);
         let body = Value::from(body);
-        let attributes = key_values(record.attributes.iter().map(|(key, value)| (&**key, &**value)));
         let json = format!(
             r#"{{"timeUnixNano":"{time_unix_nano}","body":{{"stringValue":{body}}},"attributes":{attributes}}}"#
         );
         self.bytes += json.len();
         let lines = record.lines.clone();
         self.records.push(EncodedRecord { lines, line_count: record.line_count, time_unix_nano, json });
-        self.bytes >= BATCH_BYTES || record.slot.offset() + 1 == BLOCK_RECORDS
+        self.bytes >= BATCH_BYTES || self.records.len() == BATCH_RECORDS
     }
 
     /// Builds the request for some of the records.
     pub(super) fn request(&self, range: Range<usize>) -> ImportRequest {
         let resource = &self.resource;
-        let record_offset = Some(self.first.offset() + range.start as u32);
         let records = Vec::from_iter(self.records[range].iter().map(|record| &*record.json)).join(",");
         let body = format!(
             r#"{{"resourceLogs":[{{"resource":{resource},"scopeLogs":[{{"logRecords":[{records}]}}]}}]}}"#
         );
-        ImportRequest {
-            signal: Signal::Logs,
-            idempotency_key: self.first.key(),
-            record_offset,
-            body: body.into(),
-        }
+        let idempotency_key = format!("import-{:032x}", xxh3_128(body.as_bytes()));
+        ImportRequest { signal: Signal::Logs, idempotency_key, body: body.into() }
     }
 }

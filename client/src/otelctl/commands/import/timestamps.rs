@@ -2,14 +2,15 @@
 //!
 //! A record's identity includes its time, so recognizing a line differently duplicates it in a repeated import.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use chrono::format::{Parsed, StrftimeItems, parse, parse_and_remainder};
-use chrono::{DateTime, Datelike, NaiveDateTime, TimeDelta};
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, TimeDelta};
+use oteld_query::logql::{json_members, json_text};
 use regex::Regex;
-use serde_json::value::RawValue;
 
+use super::date_order::NumericDate;
 use super::error::LineError;
 use super::layout::{Form, Layout, is_indented};
 use super::options::Parsing;
@@ -20,7 +21,7 @@ const PREFIX_BYTES: usize = 128;
 const TIMESTAMP_BYTES_MAX: usize = 96;
 
 /// The timestamp fields of JSON and logfmt lines, in order of preference.
-const FIELDS: [&str; 14] = [
+const FIELDS: [&str; 19] = [
     "@timestamp",
     "timestamp",
     "time",
@@ -35,20 +36,37 @@ const FIELDS: [&str; 14] = [
     "time_local",
     "datetime",
     "date",
+    "Time",
+    "eventTime",
+    "TimeGenerated",
+    "created_at",
+    "createdAt",
 ];
 
-/// The formats of the dates in [`TIMESTAMP`]. The last one is klog's, after its severity letter.
-const DATES: [&str; 8] =
-    ["%Y-%m-%d", "%Y/%m/%d", "%d/%b/%Y", "%d-%b-%Y", "%d %b %Y", "%b %d, %Y", "%b %d", "%m%d"];
+/// The formats of the dates in [`TIMESTAMP`]. The last two are those of klog, after its severity letter, and of logcat.
+const DATES: [&str; 11] = [
+    "%Y-%m-%d",
+    "%Y/%m/%d",
+    "%Y.%m.%d",
+    "%d/%b/%Y",
+    "%d-%b-%Y",
+    "%d %B %Y",
+    "%B %d, %Y",
+    "%B %d %Y",
+    "%B %d",
+    "%m%d",
+    "%m-%d",
+];
 /// The format of access logs, whose timestamp follows the client and the user.
 const ACCESS_LOG_DATE: &str = "%d/%b/%Y";
 
 static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x-u)
-        (?: \b (?<date> \d{4}[-/]\d\d[-/]\d\d | \d\d?[-/\ ][A-Z][a-z]{2}[-/\ ]\d{4}
-                      | [A-Z][a-z]{2}\ +\d\d? (?: ,\ \d{4} )? )
-          | ^[IWEF] (?<klog> \d{4} ) )
-        (?<joint> [T:\t\ ] ) (?<clock> (?<hour> \d\d? ) :\d\d:\d\d (?: [.,]\d+ )? )
+        (?: \b (?<date> \d{4}[-/.]\d\d?[-/.]\d\d? | \d\d?[-/\ ]MONTH[-/\ ]\d{4} | MONTH\ +\d\d? (?: ,?\ \d{4} )? )
+          | \b (?<numeric> \d\d?[-/.]\d\d?[-/.] (?: \d{4} | \d\d ) )
+          | ^ (?<short> [IWEF]\d{4} | \d\d-\d\d ) )
+        (?<joint> [T:\t] | \ (?: @ | at )\  | ,?\ + )
+        (?<clock> (?<hour> \d\d? ) :\d\d? (?<seconds> :\d\d? (?<fraction> [.,]\d+ )? )? )
         (?: \ ?(?<half> [AP]M | [ap]m ) \b )?
         (?: (?: \ ?(?: UTC | GMT ) )? (?<attached> [+-][01]\d (?: :?[0-5]\d )? ) \b
           | \ (?<zone> [+-][01]\d (?: :[0-5]\d | 00 | 30 | 45 )? ) \b
@@ -56,17 +74,41 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
           | (?<utc> Z | \ UTC | \ GMT ) )?
         (?: \ (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
         (?: \ (?<year> 20\d\d ) \b )?";
-    Regex::new(pattern).expect("the pattern is valid")
+    let month = "(?i: (?: jan | feb | mar | apr | may | jun | jul | aug | sep | oct | nov | dec ) [a-z]* )";
+    Regex::new(&pattern.replace("MONTH", month)).expect("the pattern is valid")
+});
+
+/// Dates without separators at the start of a line, each with its spelling in [`TIMESTAMP`]: those of ISO 8601's basic format
+/// and of glog, and that of HDFS, which a thread id and a level follow.
+static COMPACT: LazyLock<[(Regex, &str); 3]> = LazyLock::new(|| {
+    [
+        (r"^[\[IWEF]?(20\d\d)([01]\d)([0-3]\d)[T -](\d\d?:)", "$1-$2-$3 $4"),
+        (r"^\[?(20\d\d)([01]\d)([0-3]\d)[T -]([0-2]\d)([0-5]\d)([0-5]\d)(Z|\b)", "$1-$2-$3 $4:$5:$6$7"),
+        (r"^(\d\d)([01]\d)([0-3]\d) ([0-2]\d)([0-5]\d)([0-5]\d) \d+ [A-Z]{4,5} ", "20$1-$2-$3 $4:$5:$6 |"),
+    ]
+    .map(|(pattern, spelling)| {
+        (Regex::new(&format!("(?-u){pattern}")).expect("the pattern is valid"), spelling)
+    })
 });
 
 /// The ANSI escape sequences that set colours.
 static COLOUR: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\x1b\[[0-9;]*m").expect("the pattern is valid"));
 
+/// The no-break and thin spaces of word processors, and of Java's and JavaScript's local formats.
+const SPACES: [char; 3] = ['\u{a0}', '\u{2009}', '\u{202f}'];
+
+/// Returns the names of the fields that can have the time: the operator's `own`, or else the common ones.
+pub(super) fn field_names(own: Option<&str>) -> impl Iterator<Item = &str> {
+    own.into_iter().chain(FIELDS.into_iter().filter(move |_| own.is_none()))
+}
+
 /// A date and time in a line. Its layout tells whether it is the time of the line.
 pub(super) struct Timestamp {
     pub(super) layout: Layout,
     value: Value,
+    /// The date, if the value lacks it because its order is not evident.
+    pub(super) date: Option<NumericDate>,
 }
 
 enum Value {
@@ -80,16 +122,24 @@ pub(super) struct TimestampParser {
     pub(super) options: Parsing,
     /// The modification time of the file.
     pub(super) modified_unix_nano: u64,
+    /// The last day that has begun anywhere.
+    pub(super) latest_date: NaiveDate,
 }
 
 impl TimestampParser {
+    pub(super) fn new(options: Parsing, modified_unix_nano: u64, now_unix_nano: u64) -> Self {
+        let latest = DateTime::from_timestamp_nanos(now_unix_nano as i64) + TimeDelta::hours(14);
+        TimestampParser { options, modified_unix_nano, latest_date: latest.date_naive() }
+    }
+
     /// Returns the timestamp that is most likely the time of the line.
     pub(super) fn find(&self, line: &str) -> Option<Timestamp> {
         let line = &*COLOUR.replace_all(line, "");
-        if line.starts_with('{')
-            && let Ok(object) = serde_json::from_str::<BTreeMap<String, &RawValue>>(line)
-        {
-            return self.in_fields(|name| Some(object.get(name)?.get()), true);
+        let members = if line.starts_with('{') { json_members(line) } else { Vec::new() };
+        if !members.is_empty() {
+            let value =
+                |name: &str| members.iter().rfind(|(key, _)| key == name).map(|(_, value)| json_text(value));
+            return self.in_fields(value, true);
         }
         let in_text = self.in_text(line);
         let is_header = in_text.as_ref().is_some_and(|found| found.layout.is_header);
@@ -100,7 +150,8 @@ impl TimestampParser {
             in_text.filter(|_| self.options.time_format.is_some())
         } else {
             let pairs = logfmt_pairs(line);
-            let value = |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
+            let value =
+                |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| Cow::from(*value));
             self.in_fields(value, is_logfmt(line)).or(in_text)
         }
     }
@@ -108,39 +159,56 @@ impl TimestampParser {
     /// Returns the first timestamp field whose value starts with a timestamp.
     fn in_fields<'a>(
         &self,
-        value_of: impl Fn(&str) -> Option<&'a str>,
+        value_of: impl Fn(&str) -> Option<Cow<'a, str>>,
         is_header: bool,
     ) -> Option<Timestamp> {
-        let own = self.options.time_field.as_deref();
-        let names = own.into_iter().chain(FIELDS.into_iter().filter(|_| own.is_none()));
-        names.enumerate().find_map(|(index, name)| {
+        field_names(self.options.time_field.as_deref()).enumerate().find_map(|(index, name)| {
+            let value = value_of(name)?;
             // MongoDB wraps the time in an object.
-            let text = value_of(name)?.trim_start_matches(r#"{"$date":"#).trim_start_matches('"');
-            let found = self
-                .in_text(text)
-                .filter(|of| of.layout.is_header || matches!(of.value, Value::UnixNano(_)))?;
+            let found =
+                self.in_value(value.trim_start_matches(r#"{"$date":"#).trim_start_matches([' ', '"']))?;
             Some(Timestamp { layout: Layout::of(Form::Field(index), is_header), ..found })
         })
     }
 
+    /// Returns the timestamp with which a field or a cell starts.
+    pub(super) fn in_value(&self, value: &str) -> Option<Timestamp> {
+        let found =
+            self.in_text(value).filter(|of| of.layout.is_header || matches!(of.value, Value::UnixNano(_)))?;
+        Some(Timestamp { layout: Layout::of(Form::Field(0), true), ..found })
+    }
+
     fn in_text(&self, text: &str) -> Option<Timestamp> {
-        let text = &text[..text.floor_char_boundary(PREFIX_BYTES + TIMESTAMP_BYTES_MAX)];
-        match &self.options.time_format {
-            Some(format) => find_custom(text, format),
-            None => find_unix(text).or_else(|| find_known(text)),
+        let mut text = Cow::from(&text[..text.floor_char_boundary(PREFIX_BYTES + TIMESTAMP_BYTES_MAX)]);
+        if !text.is_ascii() {
+            text = text.replace(SPACES, " ").into();
         }
+        if let Some(format) = &self.options.time_format {
+            return find_custom(&text, format);
+        }
+        if let Some((compact, spelling)) = COMPACT.iter().find(|(compact, _)| compact.is_match(&text)) {
+            return find_known(&compact.replace(&text, *spelling));
+        }
+        find_unix(&text).or_else(|| find_known(&text))
     }
 
     /// Returns the time of a timestamp. The `previous` one, in Unix nanoseconds, supplies a missing year, and selects
     /// between the occurrences of a local time.
     ///
-    /// Fails if the time does not exist, or if its zone is ambiguous.
+    /// Fails if the time does not exist, or if its date or zone is ambiguous.
     pub(super) fn resolve(&self, timestamp: &Timestamp, previous: Option<u64>) -> Result<Moment, LineError> {
         let (parsed, zone) = match &timestamp.value {
             Value::UnixNano(unix_nano) => return Ok(Moment { unix_nano: *unix_nano, assumption: None }),
             Value::Fields(parsed, zone) => (parsed, zone),
         };
-        let local = self.with_year(parsed, previous).ok_or(LineError::InvalidTimestamp)?;
+        let mut parsed = Parsed::clone(parsed);
+        if let Some(date) = &timestamp.date {
+            let date = date.resolve(self.options.date_order, self.latest_date)?;
+            let year = parsed.set_year(date.year().into());
+            year.and_then(|()| parsed.set_ordinal(date.ordinal().into()))
+                .map_err(|_| LineError::InvalidTimestamp)?;
+        }
+        let local = self.with_year(&parsed, previous).ok_or(LineError::InvalidTimestamp)?;
         let moment = match parsed.timestamp().map(|_| 0).or(parsed.offset()) {
             Some(offset) => zones::at_offset(local, offset)?,
             None => zones::resolve(local, zone.as_deref(), &self.options, previous)?,
@@ -202,6 +270,7 @@ fn find_unix(text: &str) -> Option<Timestamp> {
     Some(Timestamp {
         layout: Layout::of(Form::Unix, !fraction.is_empty()),
         value: Value::UnixNano(unix_nano),
+        date: None,
     })
 }
 
@@ -209,22 +278,31 @@ fn find_known(text: &str) -> Option<Timestamp> {
     let found = TIMESTAMP.captures(text)?;
     let whole = found.get(0).filter(|whole| whole.start() < PREFIX_BYTES)?;
     let group = |name| found.name(name).map(|group| group.as_str());
-    let date = group("date").or(group("klog"))?;
-    let (index, mut parsed) = DATES.iter().enumerate().find_map(|(index, format)| {
-        let mut parsed = Parsed::new();
-        parse(&mut parsed, date, StrftimeItems::new(format)).ok().map(|()| (index, parsed))
-    })?;
+    let numeric = group("numeric").map(|date| NumericDate(date.to_owned()));
+    let short = group("short").map(|date| date.trim_start_matches(char::is_alphabetic));
+    let (index, mut parsed) = match group("date").or(short) {
+        Some(date) => DATES.iter().enumerate().find_map(|(index, format)| {
+            let mut parsed = Parsed::new();
+            parse(&mut parsed, date, StrftimeItems::new(format)).ok().map(|()| (index, parsed))
+        })?,
+        None => (DATES.len(), Parsed::new()),
+    };
+    let has_year = parsed.year().is_some() || numeric.is_some();
+    // Only logcat's milliseconds show that the month comes first.
+    if short.is_some_and(|date| date.contains('-')) && group("fraction").is_none() {
+        return None;
+    }
 
     // In syslog, the word after the time is a host. A zone is followed by the year there, or by a colon.
-    let year = group("year").filter(|_| parsed.year().is_none() && group("klog").is_none());
-    let may_be_zone = parsed.year().is_some() || year.is_some() || text[whole.end()..].starts_with(':');
+    let year = group("year").filter(|_| !has_year && short.is_none());
+    let may_be_zone = has_year || year.is_some() || text[whole.end()..].starts_with(':');
     let name = group("name")
         .filter(|name| may_be_zone && zones::is_zone(name) || year.is_some() && name.ends_with('T'));
     let year = year.filter(|_| name == group("name"));
 
     let padded = group("sign").zip(group("hours")).map(|(sign, hours)| format!("{sign}0{hours}"));
     let offset = group("attached").or(group("zone")).or(padded.as_deref()).or(group("utc").map(|_| "+00"));
-    let clock = found["clock"].replace(',', ".");
+    let clock = found["clock"].replace(',', ".") + if group("seconds").is_some() { "" } else { ":00" };
     let half = group("half").filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
     let clock_format = if half.is_some() { "%I:%M:%S%.f" } else { "%H:%M:%S%.f" };
     for (text, format) in [(Some(&*clock), clock_format), (half, "%p"), (offset, "%#z"), (year, "%Y")] {
@@ -235,10 +313,15 @@ fn find_known(text: &str) -> Option<Timestamp> {
 
     let prefix = &text[..whole.start()];
     let form = Form::Date(index, found["joint"].chars().next()?);
-    let is_access_log = DATES[index] == ACCESS_LOG_DATE && prefix.ends_with('[') && !is_indented(prefix);
+    let is_access_log =
+        DATES.get(index) == Some(&ACCESS_LOG_DATE) && prefix.ends_with('[') && !is_indented(prefix);
     let layout = if is_access_log { Layout::of(form, true) } else { Layout::after(prefix, form)? };
+    // A spreadsheet drops the seconds, but so do messages.
+    if group("seconds").is_none() && !(has_year && layout.is_header) {
+        return None;
+    }
     let layout = layout.with_zone(offset.or(name).is_some());
-    Some(Timestamp { layout, value: Value::Fields(Box::new(parsed), name.map(str::to_owned)) })
+    Some(Timestamp { layout, value: Value::Fields(Box::new(parsed), name.map(str::to_owned)), date: numeric })
 }
 
 /// Tries `format` at the start of each word.
@@ -250,7 +333,7 @@ fn find_custom(text: &str, format: &str) -> Option<Timestamp> {
         .char_indices()
         .filter(is_start)
         .find_map(|(at, _)| Some((at, parse_custom(&text[at..], format)?)))?;
-    Some(Timestamp { layout: Layout::after(&text[..at], Form::Custom)?, value })
+    Some(Timestamp { layout: Layout::after(&text[..at], Form::Custom)?, value, date: None })
 }
 
 fn parse_custom(text: &str, format: &str) -> Option<Value> {
@@ -278,7 +361,8 @@ mod tests {
     use crate::time::parse_moment;
 
     fn parser(options: Parsing) -> TimestampParser {
-        TimestampParser { options, modified_unix_nano: parse_moment("2024-02-01").unwrap() }
+        let now = parse_moment("2024-02-01").unwrap();
+        TimestampParser::new(options, now, now)
     }
 
     impl TimestampParser {
@@ -329,6 +413,16 @@ mod tests {
             " INFO 2023-11-04 23:13:20.25 ready",
             r#"{"t":{"$date":"2023-11-04T22:13:20.25Z"}}"#,
             r#"{"time":12,"ts":1699136000.25}"#,
+            r#"{"ms":NaN,"time":"2023\/11\/04 23:13:20.25",}"#,
+            "2023-11-04\u{a0}23:13:20.25 ready",
+            "November 4, 2023 at 11:13:20.25\u{202f}PM ready",
+            "Nov 4, 2023 @ 23:13:20.250 ready",
+            "04-NOV-2023  23:13:20.25 ready",
+            "2023.11.4 23:13:20.25 ready",
+            "20231104T221320.25Z ready",
+            "20231104-23:13:20.25|ready",
+            "I20231104 23:13:20.250000 7 main.cc:9] ready",
+            "11-04 23:13:20.250 2001 2001 I Cart: ready",
         ] {
             assert_eq!(parser.parse(line, None), parse_moment("2023-11-04T22:13:20.25Z"), "{line}");
         }
@@ -340,6 +434,8 @@ mod tests {
             r#"{"msg":"2023-11-04 22:13:20"}"#,
             &format!("{} t=4 status=M Sat Nov 04 22:13:20 2023", "word ".repeat(30)),
             "1699136000abc",
+            "11-04 23:13:20 ready",
+            "Nov  4 23:13 notes.txt",
             &"€".repeat(99),
         ] {
             assert_eq!(parser.parse(line, None), None, "{line}");

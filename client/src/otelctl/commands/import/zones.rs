@@ -1,6 +1,6 @@
 //! Converts local times to Unix times, with the zone that a line names or that the operator supplies.
 
-use chrono::{MappedLocalTime, NaiveDateTime, Offset, TimeZone};
+use chrono::{Local, MappedLocalTime, NaiveDateTime, Offset, TimeDelta, TimeZone};
 use chrono_tz::{OffsetName, Tz};
 
 use super::error::LineError;
@@ -64,6 +64,12 @@ pub(super) enum Assumption {
     Year,
 }
 
+/// Returns whether this machine's clock shows UTC in every season.
+pub(super) fn is_machine_in_utc() -> bool {
+    let now = Local::now();
+    (0..4).all(|quarter| (now - TimeDelta::days(91 * quarter)).offset().local_minus_utc() == 0)
+}
+
 /// Returns whether a word is a zone abbreviation or a name like `Europe/Berlin`.
 pub(super) fn is_zone(word: &str) -> bool {
     abbreviation_offset(word).is_some() || AMBIGUOUS.contains(&word) || named_zone(word).is_some()
@@ -108,6 +114,7 @@ pub(super) fn resolve(
         }
         (None, Some(offset), _) => at_offset(local, offset.local_minus_utc()),
         (None, None, Some(name)) => Err(LineError::UnknownZone { name: name.to_owned() }),
+        (None, None, None) if options.needs_zone => Err(LineError::NoZone),
         (None, None, None) => at_offset(local, 0),
     }
 }

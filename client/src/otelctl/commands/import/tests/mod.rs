@@ -1,5 +1,9 @@
 //! Tests the records of files. They must not depend on the compression, on later lines, or on where reading resumed.
 
+mod formats;
+mod repeats;
+
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 
 use oteld_client::import::ImportRequest;
@@ -7,7 +11,6 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::lines::{LINE_BYTES_MAX, Lines};
-use super::options::Parsing;
 use super::reader::Payload;
 use super::records::RECORD_LINES_MAX;
 use super::*;
@@ -29,7 +32,9 @@ fn read_with(
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("shop.log");
     std::fs::write(&path, content).unwrap();
-    Ok(Reader::open(&path, options, cursor, &ProgressBar::hidden())?.collect())
+    // Each call has a directory of its own.
+    let options = Parsing { source: options.source.clone().or(Some("shop".to_owned())), ..options.clone() };
+    Ok(Reader::open(&path, &options, cursor, BTreeSet::new(), &ProgressBar::hidden())?.collect())
 }
 
 /// Returns one request per OTLP line or record.
@@ -66,8 +71,8 @@ fn assert_records(options: &Parsing, expected: &[(u64, &str)]) -> String {
     problems(&chunks)
 }
 
-/// Checks that reading resumes exactly at every cursor, and that the file's first `ends` bytes yield only records that the
-/// server replaces with those of the whole file.
+/// Checks that reading resumes exactly at every cursor, and that the file's first `ends` bytes yield only the starts of
+/// records of the whole file.
 fn assert_repeatable(content: &[u8], ends: impl IntoIterator<Item = usize>) {
     let chunks = read(content, None);
     for (index, chunk) in chunks.iter().flatten().enumerate().filter(|(_, chunk)| chunk.end.is_some()) {
@@ -75,18 +80,11 @@ fn assert_repeatable(content: &[u8], ends: impl IntoIterator<Item = usize>) {
     }
     let identity = |request: &ImportRequest| {
         let (time, body) = record(request);
-        (
-            (
-                request.idempotency_key.clone(),
-                request.record_offset,
-                time,
-                body.lines().next().map(str::to_owned),
-            ),
-            body,
-        )
+        let json: Value = serde_json::from_slice(&request.body).unwrap();
+        ((json["resourceLogs"][0]["scopeLogs"][0]["logRecords"][0]["attributes"].to_string(), time), body)
     };
-    let whole = std::collections::BTreeMap::from_iter(requests(&chunks).iter().map(identity));
     for end in ends {
+        let whole = std::collections::BTreeMap::from_iter(requests(&chunks).iter().map(identity));
         let early = read_with(&content[..end], &Parsing::default(), None).unwrap_or_default();
         for (key, body) in requests(&early).iter().map(identity) {
             assert!(whole.get(&key).is_some_and(|grown| grown.starts_with(&body)), "{end}: {key:?}");
@@ -248,7 +246,8 @@ fn dates_in_messages_do_not_start_records() {
             let second = format!("{} next", header.replace('#', "1"));
             let problems =
                 assert_records(&Parsing::default(), &[(0, &first), (SECOND, &second), (1, &first)]);
-            assert_eq!(problems, "[]");
+            let is_doubtful = continuation.starts_with(['\n', '{']);
+            assert_eq!(problems.matches("Problem").count(), if is_doubtful { 2 } else { 0 }, "{problems}");
         }
     }
 }
@@ -267,7 +266,9 @@ fn other_layouts_count_only_if_they_follow_the_previous_time() {
             (3, "2024-05-01 10:00:00 late"),
         ],
     );
-    assert!(problems.matches("Problem").count() == 1 && problems.contains("4..=4"), "{problems}");
+    assert!(problems.contains("4..=4, failed: 0, cause: \"the timestamp has another format"), "{problems}");
+    // The banner, the rows and the panic.
+    assert_eq!((problems.matches("Problem").count(), problems.matches("no recognized").count()), (4, 3));
 }
 
 #[test]
@@ -324,11 +325,8 @@ fn a_skipped_local_time_fails_only_its_record() {
     let content = b"2025-03-30 01:59:00 a\n2025-03-30 02:30:00 b\n\tat b\n2025-03-30 03:00:00 c\n";
     let options = Parsing { time_zone: "Europe/Berlin".parse().ok(), ..Parsing::default() };
     let chunks = read_with(content, &options, None).unwrap();
-    let found = Vec::from_iter(requests(&chunks).iter().map(|of| (of.record_offset, Some(record(of).0))));
-    assert_eq!(
-        found,
-        [(Some(0), parse_moment("2025-03-30T00:59:00Z")), (Some(2), parse_moment("2025-03-30T01:00:00Z"))]
-    );
+    let found = Vec::from_iter(records(&chunks).into_iter().map(|(time, _)| Some(time)));
+    assert_eq!(found, ["2025-03-30T00:59:00Z", "2025-03-30T01:00:00Z"].map(parse_moment));
     assert!(problems(&chunks).contains("2..=3, failed: 2"), "{}", problems(&chunks));
 }
 
@@ -367,7 +365,7 @@ fn compression_is_transparent_and_truncation_is_an_error() {
 #[test]
 fn an_overlong_line_is_skipped() {
     let input = io::repeat(b'x').take(LINE_BYTES_MAX + 9).chain(&b"\nnext"[..]);
-    let lines = Lines::new(Box::new(input)).unwrap().flatten().map(|line| (line.position.line, line.bytes));
+    let lines = Lines::new(Box::new(input), None).unwrap().flatten().map(|line| (line.number, line.bytes));
     assert!(lines.eq([(1, None), (2, Some(b"next".to_vec()))]));
 }
 

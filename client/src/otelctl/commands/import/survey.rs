@@ -1,0 +1,131 @@
+//! Derives from the first entries of a text file how its timestamps are written.
+
+use std::sync::LazyLock;
+
+use anyhow::bail;
+use regex::Regex;
+
+use super::container::Output;
+use super::date_order::{DateOrder, PossibleOrders};
+use super::entries::Entry;
+use super::error::LineError;
+use super::layout::{Layout, is_indented};
+use super::options::TIME_FORMAT_EXAMPLE;
+use super::text::TextState;
+use super::timestamps::{Timestamp, TimestampParser};
+use crate::output::text::abbreviated;
+
+/// An error shows this much of a line.
+const SHOWN_CHARS_MAX: usize = 160;
+
+/// The default layout of Spark and Hadoop's tools, whose date starts with a year of two digits.
+static SPARK_HEADER: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?-u)^\d\d/\d\d/\d\d \d\d:\d\d:\d\d [A-Z]{4,5} [\w.$]+: ").expect("the pattern is valid")
+});
+
+/// The timestamps of a file's first entries.
+pub(super) struct Survey<'a> {
+    head: &'a [&'a Entry],
+    usual: Option<Layout>,
+    /// The timestamps that are the times of their entries.
+    own: Vec<Timestamp>,
+}
+
+fn written(entry: &Entry) -> Option<u64> {
+    Output::parse(entry.content.as_deref().ok()?).map(|output| output.time_unix_nano)
+}
+
+fn timestamp(entry: &Entry, timestamps: &TimestampParser) -> Option<Timestamp> {
+    match &entry.time {
+        Some(time) => timestamps.in_value(time),
+        None => timestamps.find(&entry.text()?),
+    }
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(head: &'a [&'a Entry], timestamps: &TimestampParser) -> Self {
+        let mut found = Vec::new();
+        for entry in head.iter().filter(|entry| entry.time.is_some() || written(entry).is_none()) {
+            let timestamp = timestamp(entry, timestamps);
+            if timestamp.is_some() || entry.text().is_some_and(|text| !is_indented(&text)) {
+                found.push(timestamp);
+            }
+        }
+        let usual = Layout::usual(&Vec::from_iter(found.iter().map(|of| of.as_ref().map(|of| of.layout))));
+        let own = found.into_iter().flatten().filter(|of| of.layout.is_header || Some(of.layout) == usual);
+        Survey { head, usual, own: own.collect() }
+    }
+
+    fn usual_timestamps(&self) -> impl Iterator<Item = &Timestamp> {
+        self.own.iter().filter(|timestamp| Some(timestamp.layout) == self.usual)
+    }
+
+    /// Returns the order of the file's dates, if they decide it. `whole_file` is read only if the first entries do not.
+    pub(super) fn date_order(
+        &self,
+        timestamps: &TimestampParser,
+        whole_file: impl Iterator<Item = Entry>,
+    ) -> Option<DateOrder> {
+        let first = self.usual_timestamps().find_map(|timestamp| timestamp.date.as_ref())?;
+        let mut possible = PossibleOrders::new(timestamps.latest_date);
+        for date in self.usual_timestamps().filter_map(|timestamp| timestamp.date.as_ref()) {
+            possible.add(date);
+        }
+        let all = whole_file.filter_map(|entry| timestamp(&entry, timestamps));
+        let mut dates = all.filter(|timestamp| Some(timestamp.layout) == self.usual).filter_map(|of| of.date);
+        while possible.is_undecided()
+            && let Some(date) = dates.next()
+        {
+            possible.add(&date);
+        }
+        let is_spark =
+            self.head.iter().filter_map(|entry| entry.text()).any(|line| SPARK_HEADER.is_match(&line));
+        possible.decided().or((is_spark && possible.favours_year_first(first)).then_some(DateOrder::Ymd))
+    }
+
+    /// Returns the state before the first entry. Fails if the file has no timestamps, or if the operator must decide how to
+    /// read them.
+    pub(super) fn initial_state(&self, timestamps: &TimestampParser) -> anyhow::Result<TextState> {
+        let mut errors =
+            self.usual_timestamps().filter_map(|timestamp| timestamps.resolve(timestamp, None).err());
+        if let Some(error) =
+            errors.find(|error| matches!(error, LineError::NoZone | LineError::AmbiguousDate { .. }))
+        {
+            return Err(error.into());
+        }
+        let times = Vec::from_iter(self.own.iter().map(|timestamp| timestamps.resolve(timestamp, None)));
+        let first_written = || self.head.iter().find_map(|entry| written(entry));
+        let first_own = || times.iter().flatten().next().map(|moment| moment.unix_nano);
+        if let Some(time) = timestamps.options.time_unix_nano.or_else(first_own).or_else(first_written) {
+            return Ok(TextState::new(time, self.usual));
+        }
+        if let Some(error) = times.into_iter().find_map(Result::err) {
+            return Err(error.into());
+        }
+        bail!(self.missing_timestamps(timestamps))
+    }
+
+    /// Describes a file without recognized timestamps: what was looked for, lines of the file, and the options that help.
+    fn missing_timestamps(&self, timestamps: &TimestampParser) -> String {
+        let mut message = "found no timestamp".to_owned();
+        if let Some(format) = &timestamps.options.time_format {
+            message += &format!(" of the format '{format}'");
+        }
+        if let Some(field) = &timestamps.options.time_field {
+            message += &format!(" in the field '{field}'");
+        }
+        // The first line may be a header.
+        let lines = self.head.iter().filter_map(|entry| entry.text()).take(2);
+        let lines = Vec::from_iter(lines.map(|line| abbreviated(line.trim_end(), SHOWN_CHARS_MAX)));
+        format!(
+            "{message} in the first {} lines, such as:\n    {}\n\
+             Pass one of these:\n  \
+               --time-format FORMAT  the strftime format, such as {TIME_FORMAT_EXAMPLE}\n  \
+               --time-field KEY      the JSON or logfmt field, or the column, that has the time\n  \
+               --time TIME           a fixed time for all lines, such as {}",
+            self.head.len(),
+            lines.join("\n    "),
+            crate::time::format(timestamps.modified_unix_nano)
+        )
+    }
+}
