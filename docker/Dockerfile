@@ -22,5 +22,7 @@ VOLUME /var/lib/oteld
 EXPOSE 4317 4318 8081 7070
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s --retries=6 CMD ["oteld", "health"]
 ENTRYPOINT ["oteld"]
-# By default, run a development cluster in one container. To run a single node: run --config FILE
+# By default, run a development cluster in one container. It has no authentication, so it starts only if it is declared open:
+#   docker run -e OTELD_LISTEN_OPEN=true -p 127.0.0.1:4317-4318:4317-4318 -p 127.0.0.1:8081:8081 oteld
+# To run a single node: run --config FILE
 CMD ["dev", "--data-dir", "/var/lib/oteld", "--otlp-grpc", "0.0.0.0:4317", "--otlp-http", "0.0.0.0:4318", "--query", "0.0.0.0:8081"]

@@ -34,6 +34,7 @@ class Container(Member):
         self.container = f"{NETWORK}-{name}"
         self.node_address = f"{name}:7070"
         self.settings += ["node.data_dir=/var/lib/oteld", "listen.node=0.0.0.0:7070", f"advertise={self.node_address}"]
+        self.settings.append("listen.open=true")
 
     def prepare(self, stack):
         flags = [f"--name={self.container}", f"--network={NETWORK}", f"--network-alias={self.label}"]

@@ -8,6 +8,8 @@ listen:
   otlp_http: 0.0.0.0:4318
   query: 0.0.0.0:8081
   node: 0.0.0.0:7070
+  # Every container on the Compose network has full access.
+  open: true
 meta:
   members: [storage-1=storage-1:7070, storage-2=storage-2:7070, storage-3=storage-3:7070]
   expected_storage_nodes: 3

@@ -183,6 +183,13 @@ def a_reinstallation_needs_every_volume():
     run(helm("install --set storage.replicas=6"))
 
 
+def only_a_disabled_protection_opens_the_pods():
+    assert "open: true" not in run(helm("template"))
+    rendered = run(helm("template --set config.listen.hosts[0]=oteld.example.com", "minimal"))
+    for expected in ["open: true", "- test-oteld.minimal.svc\n", "- oteld.example.com\n"]:
+        assert expected in rendered, expected
+
+
 def the_default_tag_is_the_version_of_oteld():
     version = run("oteld --version").split()[1]
     assert f'/oteld:{version}"' in run(helm("template")), f"set appVersion in {CHART}/Chart.yaml to {version}"
@@ -209,6 +216,7 @@ def main():
             harmful_upgrades_are_rejected,
             scaling_down_waits_for_the_drain,
             a_reinstallation_needs_every_volume,
+            only_a_disabled_protection_opens_the_pods,
             the_default_tag_is_the_version_of_oteld,
         ]:
             step(check.__name__.replace("_", " "))

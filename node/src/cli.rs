@@ -31,7 +31,7 @@ const EXAMPLES: &str = "Examples:
   oteld dev --demo                           the same, with the telemetry of a sample shop
   oteld dev --nodes 5 --data-dir /tmp/five   five storage nodes
   oteld run --config /etc/oteld/node-1.yaml  one node of a cluster
-  OTELD_LISTEN_QUERY=0.0.0.0:8081 oteld run --config node-1.yaml --set node.zone=a
+  OTELD_LISTEN_QUERY=127.0.0.1:9081 oteld run --config node-1.yaml --set node.zone=a
 
 RUST_LOG sets the log levels, such as `warn` or `oteld=debug,openraft=warn`.";
 

@@ -57,6 +57,12 @@ pub struct DevOptions {
     /// Serve queries on this address
     #[arg(long, default_value = "127.0.0.1:8081", value_parser = address)]
     pub query: String,
+    /// Allow addresses beyond loopback without --secrets: anyone who reaches them can read and delete all data
+    #[arg(long, env = "OTELD_LISTEN_OPEN")]
+    pub open: bool,
+    /// Answer requests without credentials under this DNS name, besides localhost and IP addresses; repeatable
+    #[arg(long, value_name = "NAME", env = "OTELD_LISTEN_HOSTS", value_delimiter = ',')]
+    pub host: Vec<String>,
     /// Use consecutive ports on 127.0.0.1, starting at this one, for inter-node traffic
     #[arg(long, default_value_t = 7070)]
     pub node_port: u16,
@@ -103,6 +109,11 @@ pub enum DevError {
     #[error("cannot listen on {address} for {what}: {error}; {flag} sets the address")]
     Listen { what: &'static str, address: String, error: std::io::Error, flag: &'static str },
     #[error(
+        "anyone who reaches {address} could read and change all data. Listen on loopback, or pass --secrets \
+         (docs/security.md). To allow it, pass --open or set OTELD_LISTEN_OPEN=true"
+    )]
+    Unprotected { address: String },
+    #[error(
         "{data_dir} holds {found} storage nodes, more than --nodes {asked}: pass --nodes {found}, or use \
          an empty directory"
     )]
@@ -129,7 +140,10 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
     // The nodes share one process, so divide the memory among them.
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
     configs.iter_mut().for_each(|config| drop(config.share_memory(memory)));
-    configs.iter().try_for_each(Config::check)?;
+    configs.iter().try_for_each(Config::check).map_err(|error| match error {
+        ConfigError::Unprotected { address, .. } => DevError::Unprotected { address },
+        error => DevError::Config(error),
+    })?;
     // The directories record the number of nodes, so a failed start must not leave only some of them.
     for dir in configs.iter().map(|config| &config.node.data_dir) {
         let created = env.disk.create_dir_all(dir);
@@ -294,6 +308,8 @@ fn configs(options: &DevOptions, nodes: u32) -> Vec<Config> {
     front.listen.otlp_grpc = options.otlp_grpc.clone();
     front.listen.otlp_http = options.otlp_http.clone();
     front.listen.query = options.query.clone();
+    front.listen.open = options.open;
+    front.listen.hosts = options.host.clone();
     // On another interface, the port may be published under any address.
     if options.query.parse().is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback()) {
         let scheme = if options.secrets.is_some() { "https" } else { "http" };

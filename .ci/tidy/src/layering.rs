@@ -188,7 +188,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             // Only its tests import `tenancy`.
             ("parameters", "tenancy"),
             ("rejection", ""),
-            ("auth", "config tls tenancy cluster_view parameters rejection"),
+            ("auth", "config tls tenancy cluster_view peers parameters rejection"),
             ("quota", "peers"),
             // `write` and `read` import `storage` because a front uses its node's local store directly.
             ("storage", "config cluster_view peers"),

@@ -23,6 +23,7 @@ tls:
   secretName: ""
 
 auth:
+  # Without it, any pod can read and change all data. Add the names of an Ingress or load balancer to config.listen.hosts.
   enabled: true
   # An existing Secret with the key admin.token.
   secretName: ""

@@ -40,6 +40,7 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
             otlp_http: listen(4318),
             query: "0.0.0.0:8081".into(),
             node: "0.0.0.0:7070".into(),
+            open: true,
             ..ListenConfig::default()
         },
         advertise: format!("{name}:7070"),

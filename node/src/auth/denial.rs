@@ -25,6 +25,7 @@ pub(super) enum Denial {
     NoSelector,
     Restricted,
     CrossOrigin,
+    ForeignHost,
 }
 
 impl Denial {
@@ -53,7 +54,7 @@ impl Denial {
             // Exporters drop their data after a 401, but these credentials may be valid.
             Token(TokenError::TooNew) | KeysUnavailable => StatusCode::SERVICE_UNAVAILABLE,
             Missing | Malformed | Token(_) | Jwt(_) | UnknownKey => StatusCode::UNAUTHORIZED,
-            Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | NoSelector | Restricted | CrossOrigin => {
+            Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | NoSelector | Restricted | CrossOrigin | ForeignHost => {
                 StatusCode::FORBIDDEN
             }
         }
@@ -93,6 +94,9 @@ impl fmt::Display for Denial {
             Denial::NoSelector => "permission denied: the JWT has no selector in the claim that `oidc.selector_claim` names; `{}` permits all rows",
             Denial::Restricted => "permission denied: credentials with a selector can only query",
             Denial::CrossOrigin => "permission denied: pages of other origins cannot call the admin API",
+            Denial::ForeignHost => {
+                "permission denied: without credentials, this node answers only to IP addresses and its own names; add the host name to `listen.hosts`"
+            }
         })
     }
 }

@@ -13,6 +13,7 @@ use oteld_types::policy::Scope;
 use tower_http::cors::CorsLayer;
 
 use super::audit::AuditRecord;
+use super::hosts::ForeignHost;
 use super::{Authenticator, Denial, credentials, origin};
 use crate::cluster_view::ClusterView;
 use crate::tenancy::{RequestContext, TenantView, parse_tenant, requested_tenants};
@@ -98,13 +99,9 @@ impl Guard {
     /// Checks a request, and adds its context. Sets `name` once the caller is known, even if the request is then denied.
     async fn authorize(self: &Arc<Self>, head: &mut Parts, name: &mut String) -> Result<(), Denial> {
         let Guard { auth, view, scope } = &**self;
-        if scope.is_some_and(|scope| !scope.is_per_tenant())
-            && (origin::is_cross_origin(&head.headers, &head.uri)
-                || !auth.is_enabled && origin::may_be_rebound(&head.headers))
+        if scope.is_some_and(|scope| !scope.is_per_tenant() || scope == Scope::Edit)
+            && origin::is_cross_origin(&head.headers, &head.uri)
         {
-            return Err(Denial::CrossOrigin);
-        }
-        if *scope == Some(Scope::Edit) && origin::is_cross_origin(&head.headers, &head.uri) {
             return Err(Denial::CrossOrigin);
         }
         if *scope == Some(Scope::Read) {
@@ -122,6 +119,9 @@ impl Guard {
         }
         let restriction = scope.map(|scope| principal.restriction(scope)).transpose()?.unwrap_or_default();
         if auth.is_enabled && secret.is_none() {
+            if head.extensions.get::<ForeignHost>().is_some() {
+                return Err(Denial::ForeignHost);
+            }
             auth.audit.count_anonymous();
         }
         if let Some(scope) = scope.filter(|scope| scope.is_per_tenant()) {

@@ -22,6 +22,11 @@ pub enum ConfigError {
     UnknownKey { key: String, layer: String, nearest: Option<String> },
     #[error("`{key}`: {reason}")]
     Invalid { key: String, reason: String },
+    #[error(
+        "`{key}`: anyone who reaches {address} could read and change all data. Listen on loopback, or {remedy} \
+         (docs/security.md). To allow it, set `listen.open: true`, and list the DNS names that clients use in `listen.hosts`"
+    )]
+    Unprotected { key: &'static str, address: String, remedy: &'static str },
 }
 
 fn nearest_text(nearest: &Option<String>) -> String {
@@ -215,11 +220,11 @@ mod tests {
     #[test]
     fn the_environment_overrides_the_file() {
         let config = load_text(
-            "node: {name: a, roles: [front, meta]}\nlisten: {otlp_grpc: '0.0.0.0:1'}",
-            &[("OTELD_LISTEN_OTLP_GRPC", "0.0.0.0:2"), ("OTELD_NODE_ROLES", "meta, storage"), ("PATH", "x")],
+            "node: {name: a, roles: [front, meta]}\nlisten: {otlp_grpc: '127.0.0.1:1'}",
+            &[("OTELD_LISTEN_OTLP_GRPC", "127.0.0.1:2"), ("OTELD_NODE_ROLES", "meta, storage"), ("PATH", "x")],
         )
         .expect("a valid configuration");
-        assert_eq!(config.listen.otlp_grpc, "0.0.0.0:2");
+        assert_eq!(config.listen.otlp_grpc, "127.0.0.1:2");
         assert_eq!(config.node.roles, [Role::Meta, Role::Storage]);
         assert_eq!(config.node.name, "a");
     }

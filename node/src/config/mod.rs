@@ -22,7 +22,7 @@ pub use load::{ConfigError, load};
 pub use memory::BUDGET_BYTES_MIN;
 pub use profile::Profile;
 pub use rules::RulesConfig;
-pub use security::{AuditConfig, AuthConfig, OidcConfig, TlsConfig, TlsMode, is_secure_url};
+pub use security::{ANY_HOST, AuditConfig, AuthConfig, OidcConfig, TlsConfig, TlsMode, is_secure_url};
 pub use validate::{AddressError, InvalidOrigin, check_address, check_origin};
 pub use yaml::{YamlError, parse_yaml};
 
@@ -97,6 +97,10 @@ pub struct ListenConfig {
     pub admin: String,
     /// Listen address for traffic between nodes. Only mutual TLS protects it.
     pub node: String,
+    /// Allows listeners beyond loopback that admit anyone who reaches them.
+    pub open: bool,
+    /// Further DNS names under which requests without credentials are served; `*` allows all.
+    pub hosts: Vec<String>,
     /// Connection limit per listener; at the limit, a new connection replaces the longest-idle one. 0 means
     /// an eighth of the open file limit, at most 8192.
     pub connections_max: usize,
@@ -400,6 +404,8 @@ impl Default for ListenConfig {
             query: "127.0.0.1:8081".into(),
             admin: String::new(),
             node: "127.0.0.1:7070".into(),
+            open: false,
+            hosts: Vec::new(),
             connections_max: 0,
         }
     }

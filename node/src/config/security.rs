@@ -1,11 +1,23 @@
 //! The configuration of TLS, authentication and the audit log. See `docs/security.md`.
 
+use std::net::SocketAddr;
+
 use oteld_types::policy::Scope;
 use reqwest::Url;
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
-use super::{Config, ConfigError};
+use super::validate::is_host_name;
+use super::{Config, ConfigError, Role};
+
+/// The entry of `listen.hosts` that stands for every name.
+pub const ANY_HOST: &str = "*";
+
+/// A listener that other machines may be able to reach.
+pub struct ExposedListener<'a> {
+    pub key: &'static str,
+    pub address: &'a str,
+}
 
 /// PEM files, which are reloaded when they change. TLS is enabled if `cert_file` is set.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -132,12 +144,62 @@ impl TlsConfig {
     pub fn is_enabled(&self) -> bool {
         !self.cert_file.is_empty()
     }
+
+    /// Returns whether the client listeners refuse plaintext.
+    pub fn is_required_of_clients(&self) -> bool {
+        self.is_enabled() && self.client_mode == TlsMode::Require
+    }
+
+    pub fn requires_client_certificates(&self) -> bool {
+        self.is_required_of_clients() && !self.client_ca_file.is_empty()
+    }
 }
 
 impl Config {
     /// Returns whether the client listeners check credentials.
     pub fn authenticates(&self) -> bool {
         !self.auth.admin_token_file.is_empty() || !self.oidc.issuer.is_empty()
+    }
+
+    /// Returns the client listeners beyond loopback, unless they require client certificates.
+    pub fn exposed_client_listeners(&self) -> Vec<ExposedListener<'_>> {
+        let listen = &self.listen;
+        let mut listeners = Vec::new();
+        if self.has(Role::Front) {
+            listeners.push(ExposedListener { key: "listen.otlp_grpc", address: &listen.otlp_grpc });
+            listeners.push(ExposedListener { key: "listen.otlp_http", address: &listen.otlp_http });
+        }
+        listeners.push(ExposedListener { key: "listen.query", address: &listen.query });
+        listeners.push(ExposedListener { key: "listen.admin", address: &listen.admin });
+        listeners.retain(|of| is_beyond_loopback(of.address) && !self.tls.requires_client_certificates());
+        listeners
+    }
+
+    /// Returns whether `listen.node` is beyond loopback and accepts plaintext. Tokens do not protect it.
+    pub fn exposes_node_listener(&self) -> bool {
+        is_beyond_loopback(&self.listen.node) && !(self.tls.is_enabled() && self.tls.node_mode == TlsMode::Require)
+    }
+
+    /// Rejects a listener that would admit anyone on the network, unless the node is declared open.
+    pub(super) fn check_exposure(&self) -> Result<(), ConfigError> {
+        if let Some(host) = self.listen.hosts.iter().find(|host| !is_host_name(host) && *host != ANY_HOST) {
+            let reason = format!("`{host}` is neither `*` nor a DNS name without a scheme and a port");
+            return Err(ConfigError::Invalid { key: "listen.hosts".into(), reason });
+        }
+        if self.listen.open {
+            return Ok(());
+        }
+        if !self.authenticates()
+            && let Some(ExposedListener { key, address }) = self.exposed_client_listeners().into_iter().next()
+        {
+            let remedy = "set `auth.admin_token_file`";
+            return Err(ConfigError::Unprotected { key, address: address.to_owned(), remedy });
+        }
+        if self.exposes_node_listener() {
+            let remedy = "require TLS between nodes";
+            return Err(ConfigError::Unprotected { key: "listen.node", address: self.listen.node.clone(), remedy });
+        }
+        Ok(())
     }
 
     /// Rejects incomplete settings, which would silently leave the node unprotected.
@@ -200,6 +262,14 @@ impl Config {
     }
 }
 
+/// A name other than `localhost` can resolve to any address. An empty address disables its listener.
+fn is_beyond_loopback(address: &str) -> bool {
+    match address.parse::<SocketAddr>() {
+        Ok(address) => !address.ip().to_canonical().is_loopback(),
+        Err(_) => !address.is_empty() && !address.starts_with("localhost:"),
+    }
+}
+
 /// Returns whether signing keys from `url` cannot be replaced in transit, and the URL is safe to log.
 pub fn is_secure_url(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| {
@@ -212,9 +282,49 @@ pub fn is_secure_url(url: &str) -> bool {
 mod tests {
     use oteld_env::RealDisk;
 
+    use super::*;
+
+    fn load(flags: &str) -> Result<Config, ConfigError> {
+        let flags = flags.split(' ').filter_map(|flag| flag.split_once('='));
+        super::super::load(&RealDisk::new(), None, [], flags.map(|(key, value)| (key.into(), value.into())))
+    }
+
+    #[test]
+    fn listener_beyond_loopback_needs_protection_or_a_declaration() {
+        const TLS: &str = "tls.cert_file=a tls.key_file=b tls.ca_file=c";
+        const TOKENS: &str = "auth.admin_token_file=a";
+        for (key, address, more, is_accepted) in [
+            ("query", "127.0.0.2:1", "", true),
+            ("query", "[::1]:1", "", true),
+            ("query", "localhost:1", "", true),
+            ("query", "0.0.0.0:1", "", false),
+            ("admin", "[::]:1", "", false),
+            ("otlp_grpc", "10.0.0.1:1", "", false),
+            ("otlp_http", "localhost.example:1", "", false),
+            ("otlp_http", "0.0.0.0:1", "node.roles=storage,meta", true),
+            ("query", "0.0.0.0:1", "listen.open=true", true),
+            ("query", "0.0.0.0:1", TOKENS, true),
+            ("query", "0.0.0.0:1", TLS, false),
+            ("query", "0.0.0.0:1", &format!("{TLS} tls.client_ca_file=d"), true),
+            ("query", "0.0.0.0:1", &format!("{TLS} tls.client_ca_file=d tls.client_mode=allow"), false),
+            ("node", "0.0.0.0:1", TOKENS, false),
+            ("node", "0.0.0.0:1", TLS, true),
+            ("node", "0.0.0.0:1", &format!("{TLS} tls.node_mode=prefer"), false),
+        ] {
+            match load(&format!("listen.{key}={address} {more}")) {
+                Ok(_) => assert!(is_accepted, "{key} {address} {more}"),
+                Err(error) => {
+                    assert!(!is_accepted, "{error}");
+                    assert!(error.to_string().starts_with(&format!("`listen.{key}`: anyone")), "{error}");
+                }
+            }
+        }
+    }
+
     #[test]
     fn incomplete_security_settings_are_rejected() {
         for (flags, key) in [
+            ("listen.hosts=oteld.example:8081", "listen.hosts"),
             ("tls.client_ca_file=ca", "tls.cert_file"),
             ("tls.cert_file=a tls.key_file=b", "tls.ca_file"),
             ("auth.anonymous_scopes=write", "auth.anonymous_scopes"),
@@ -224,11 +334,7 @@ mod tests {
             ("oidc.issuer=https://id.example oidc.client_id=a oidc.scopes=email", "oidc.scopes"),
             ("oidc.issuer=http://id.example oidc.audience=a", "oidc.issuer"),
         ] {
-            let flags = flags
-                .split(' ')
-                .filter_map(|flag| flag.split_once('='))
-                .map(|(key, value)| (key.into(), value.into()));
-            let error = super::super::load(&RealDisk::new(), None, [], flags).unwrap_err().to_string();
+            let error = load(flags).unwrap_err().to_string();
             assert!(error.starts_with(&format!("`{key}`")), "{error}");
         }
     }

@@ -84,7 +84,7 @@ impl Config {
                 ),
             );
         }
-        Ok(())
+        self.check_exposure()
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
@@ -151,9 +151,12 @@ pub fn check_address(address: &str) -> Result<(), AddressError> {
     let bad = || AddressError::Malformed { address: address.to_owned() };
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     let is_ipv6 = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some();
-    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     port.parse::<u16>().map_err(|_| bad())?;
-    if is_ipv6 || is_name { Ok(()) } else { Err(bad()) }
+    if is_ipv6 || is_host_name(host) { Ok(()) } else { Err(bad()) }
+}
+
+pub(super) fn is_host_name(host: &str) -> bool {
+    !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
 }
 
 /// A text that no browser sends as an `Origin` header.

@@ -24,6 +24,9 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Maximum size of a batch sent between nodes, in bytes. Leaves room for the rest of the message.
 pub const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (16 << 20);
 
+/// The host that requests to other nodes name. HTTP/2 requires one, although the connector dials the address.
+pub const PEER_HOST: &str = "oteld-node";
+
 /// Longest wait for a node to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -129,8 +132,8 @@ fn connect_lazily(env: &Env, address: &str, purpose: Purpose) -> Channel {
         let dialer = dialer.clone();
         async move { dialer.dial().await.map(Corked::new).map(TokioIo::new) }
     });
-    // The connector dials `address`; the URI is a placeholder that HTTP/2 requires.
-    Endpoint::from_static("http://oteld-node")
+    Endpoint::from_shared(format!("http://{PEER_HOST}"))
+        .expect("the URI is valid")
         .http2_keep_alive_interval(ping_after)
         .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(8 << 20)

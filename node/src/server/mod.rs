@@ -169,7 +169,7 @@ impl Node {
             node.stop().await;
             return Err(error);
         }
-        node.security.check_exposure(&config, node.addresses);
+        node.security.warn_of_exposure(&config);
         node.spawn_tasks(&gatherer, detector);
         front.iter().for_each(|front| front.spawn_tasks(&env, &config, &gatherer, &peers, &stop));
         let start =

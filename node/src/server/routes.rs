@@ -19,7 +19,7 @@ use super::front::Front;
 use super::listener::{self, ListenerTls};
 use super::{Addresses, Node, StartError, health, not_found, profiles};
 use crate::admin::gather::Gatherer;
-use crate::auth::{Routes, sign_in, tls_required};
+use crate::auth::{Routes, Transport, check_hosts, sign_in, tls_required};
 use crate::cluster_view::ClusterView;
 use crate::deletion::{self, Deletions};
 use crate::storage::service::NodeService;
@@ -124,12 +124,16 @@ impl Node {
         let connections = Connections::new(what, max);
         self.metrics.watch(connections.clone());
         let audience = if key == NODE_LISTENER { Audience::Nodes } else { Audience::Clients };
+        let audit = &self.security.auth.audit;
+        let transport = if self.security.tls.is_some() { Transport::Tls } else { Transport::Plaintext };
         let tls = self.security.tls.clone().map(|tls| {
             // Container probes cannot present certificates.
             let probes = || health::router(self.readiness.clone(), || None).fallback(tls_required);
             let plaintext = if tls.is_required(audience) { probes() } else { router.clone() };
-            ListenerTls { tls, audience, plaintext, audit: self.security.auth.audit.clone() }
+            let plaintext = check_hosts(plaintext, &self.config, audience, Transport::Plaintext, audit);
+            ListenerTls { tls, audience, plaintext, audit: audit.clone() }
         });
+        let router = check_hosts(router, &self.config, audience, transport, audit);
         let served = listener::serve(
             &self.env,
             address,

@@ -1,16 +1,14 @@
 //! Owns the node's certificates and authenticator, reloads their files, and reports insecure settings.
 
-use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_env::Env;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use super::Addresses;
 use crate::auth::{Authenticator, Oidc};
-use crate::config::{Config, ConfigError, TlsMode};
+use crate::config::{Config, ConfigError};
 use crate::telemetry::metrics::Metric;
 use crate::tls::Tls;
 
@@ -22,7 +20,7 @@ pub(super) struct Security {
     env: Env,
     pub tls: Option<Arc<Tls>>,
     pub auth: Arc<Authenticator>,
-    exposure: OnceLock<Vec<String>>,
+    exposure: Vec<String>,
     /// The warnings of the last reload.
     faults: Mutex<Vec<String>>,
 }
@@ -35,14 +33,14 @@ impl Security {
             env: env.clone(),
             tls,
             auth,
-            exposure: OnceLock::new(),
+            exposure: exposure(config),
             faults: Mutex::default(),
         }))
     }
 
     /// Warns about the listeners that other machines can reach without protection.
-    pub(super) fn check_exposure(&self, config: &Config, addresses: Addresses) {
-        for warning in self.exposure.get_or_init(|| exposure(config, addresses)) {
+    pub(super) fn warn_of_exposure(&self, config: &Config) {
+        for warning in &self.exposure {
             warn!(node = config.node.name, "{warning}");
         }
     }
@@ -91,7 +89,7 @@ impl Security {
 
     /// Returns the warnings for the cluster status.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.exposure.get().into_iter().flatten().chain(&*self.faults.lock()).cloned().collect()
+        self.exposure.iter().chain(&*self.faults.lock()).cloned().collect()
     }
 
     pub(super) fn append_metrics(&self, metrics: &mut Vec<Metric>) {
@@ -125,39 +123,23 @@ impl Security {
     }
 }
 
-fn exposure(
-    config: &Config,
-    Addresses { node, otlp_grpc, otlp_http, query, admin }: Addresses,
-) -> Vec<String> {
-    let is_exposed = |address: Option<SocketAddr>| {
-        address.is_some_and(|address| !address.ip().to_canonical().is_loopback())
-    };
-    let requires_tls = |mode| config.tls.is_enabled() && mode == TlsMode::Require;
-    let listeners = [
-        ("listen.otlp_grpc", otlp_grpc),
-        ("listen.otlp_http", otlp_http),
-        ("listen.query", query),
-        ("listen.admin", admin),
-    ];
-    let clients =
-        Vec::from_iter(listeners.iter().filter(|(_, address)| is_exposed(*address)).map(|(key, _)| *key))
-            .join(", ");
+fn exposure(config: &Config) -> Vec<String> {
+    let clients = Vec::from_iter(config.exposed_client_listeners().iter().map(|of| of.key)).join(", ");
     let anonymous = Vec::from_iter(config.auth.anonymous_scopes.iter().map(ToString::to_string)).join(", ");
-    let admits_anyone = !requires_tls(config.tls.client_mode) || config.tls.client_ca_file.is_empty();
 
     let mut warnings = Vec::new();
-    if is_exposed(node) && !requires_tls(config.tls.node_mode) {
+    if config.exposes_node_listener() {
         warnings.push(
             "unauthenticated access to all data from the network on listen.node; require mutual TLS"
                 .to_owned(),
         );
     }
-    if !clients.is_empty() && admits_anyone {
+    if !clients.is_empty() {
         if !config.authenticates() {
             warnings.push(format!(
                 "unauthenticated access from the network on {clients}; set `auth.admin_token_file`"
             ));
-        } else if !requires_tls(config.tls.client_mode) {
+        } else if !config.tls.is_required_of_clients() {
             warnings.push(format!("tokens can cross the network unencrypted on {clients}; require TLS"));
         }
         if !anonymous.is_empty() {
@@ -172,12 +154,15 @@ fn exposure(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::TlsMode;
 
     #[test]
     fn each_unprotected_listener_beyond_loopback_is_reported() {
         let warnings = |config: &Config, address: &str| {
-            let address = address.parse().ok();
-            exposure(config, Addresses { node: address, query: address, ..Addresses::default() })
+            let mut config = config.clone();
+            config.listen.node = address.to_owned();
+            config.listen.query = address.to_owned();
+            exposure(&config)
         };
         let mut config = Config::default();
         assert!(warnings(&config, "[::1]:1").is_empty());

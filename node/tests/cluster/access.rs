@@ -86,6 +86,10 @@ pub(crate) async fn start_node(dir: &TempDir, mut config: Config, has_admin_list
     let token_file = dir.path().join("token");
     std::fs::write(&token_file, ADMIN_TOKEN).unwrap();
     config.auth.admin_token_file = token_file.display().to_string();
+    start_node_as_configured(dir, config, has_admin_listener).await
+}
+
+async fn start_node_as_configured(dir: &TempDir, mut config: Config, has_admin_listener: bool) -> Node {
     (config.node.data_dir, config.meta.replication_factor, config.meta.shards) =
         (dir.path().join("data"), 1, 1);
     let listen = &mut config.listen;
@@ -259,6 +263,44 @@ async fn pages_of_other_origins_cannot_call_the_admin_api() {
         assert_eq!(denial(foreign).await, Some(403));
     }
     assert_eq!(denial(request().header("origin", &front.query)).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_route_answers_a_foreign_host_without_authentication() {
+    let dir = TempDir::new().unwrap();
+    let mut config = Config::default();
+    config.listen.hosts = vec!["oteld.example".into()];
+    let node = start_node_as_configured(&dir, config, true).await;
+    let http = client();
+    let mut routes = vec![(node.addresses().node.unwrap(), "/oteld.meta.v1.Meta/Status".to_owned())];
+    for (address, router) in node.client_routes() {
+        routes.extend(paths(router).into_iter().map(|path| (*address, path)));
+    }
+    assert!(routes.len() > 120, "only {} routes were found", routes.len());
+    for (address, path) in routes {
+        for method in [Method::GET, Method::POST, Method::OPTIONS] {
+            let request = http.request(method.clone(), format!("http://{address}{path}"));
+            assert_eq!(denial(request.header("host", "site.example")).await, Some(403), "{method} {path}");
+        }
+    }
+    let logs = format!("http://{}/api/v1/logs", node.addresses().query.unwrap());
+    for own in ["localhost:8081", "oteld.example"] {
+        responds(http.get(&logs).header("host", own), "200 OK").await;
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_host_gets_no_anonymous_scopes() {
+    let dir = TempDir::new().unwrap();
+    let mut config = Config::default();
+    config.auth.anonymous_scopes = vec![Scope::Read];
+    let node = start_node(&dir, config, false).await;
+    let request = || client().get(format!("http://{}/api/v1/logs", node.addresses().query.unwrap()));
+    assert_eq!(denial(request()).await, None);
+    assert_eq!(denial(request().header("host", "site.example")).await, Some(403));
+    assert_eq!(denial(request().header("host", "site.example").bearer_auth(ADMIN_TOKEN)).await, None);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

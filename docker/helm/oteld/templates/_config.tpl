@@ -52,7 +52,16 @@ rules:
     {{- end -}}
   {{- end -}}
 {{- end -}}
-{{- mergeOverwrite $managed (.Values.config | default dict) | toYaml -}}
+{{- $config := mergeOverwrite $managed (.Values.config | default dict) -}}
+{{- /* Disabling a protection declares the pods open. Clients without credentials use the names of the Service. */ -}}
+{{- if not (and .Values.tls.enabled .Values.auth.enabled) -}}
+  {{- $name := include "oteld.fullname" . -}}
+  {{- $host := include "oteld.host" . -}}
+  {{- $hosts := list $name (print $name "." .Release.Namespace) $host (print $host "." .Values.clusterDomain) -}}
+  {{- $_ := set $config.listen "open" true -}}
+  {{- $_ := set $config.listen "hosts" (concat $hosts ($config.listen.hosts | default list)) -}}
+{{- end -}}
+{{- toYaml $config -}}
 {{- end }}
 
 {{/* The configuration of Alertmanager for `webhookUrl`. The alerts of different tenants never share a notification. */}}

@@ -51,6 +51,7 @@ fn config(node: usize) -> Config {
             otlp_http: String::new(),
             query: String::new(),
             node: format!("0.0.0.0:{PORT}"),
+            open: true,
             ..ListenConfig::default()
         },
         advertise: address_of(node),
