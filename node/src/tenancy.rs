@@ -123,6 +123,17 @@ impl TenantView {
         }
     }
 
+    /// Also permits the declared metadata of some metrics. `names` has the names of their series for each tenant, in order.
+    #[must_use]
+    pub fn with_metadata_of(&self, names: Vec<BTreeSet<String>>) -> Self {
+        assert_eq!(names.len(), self.members.len(), "each tenant has its own metrics");
+        let members = self.members.iter().cloned().zip(names).map(|(member, names)| ViewMember {
+            restriction: member.restriction.with_metadata_of(names),
+            tenant: member.tenant,
+        });
+        TenantView { members: members.collect() }
+    }
+
     /// Narrows the view by the selectors in [`LABEL_POLICY_HEADER`], if the request has that header.
     ///
     /// # Errors

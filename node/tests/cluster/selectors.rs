@@ -9,6 +9,7 @@ use oteld::server::Node;
 use oteld_api::admin::access::TOKENS_PATH;
 use oteld_env::Random;
 use oteld_types::policy::Scope;
+use prost::encoding;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -25,7 +26,7 @@ use crate::tail::upgrade;
 
 const REQUESTS: &str = include_str!("selector_requests.txt");
 /// The second one selects the resources without a namespace.
-const SELECTORS: [&str; 2] = [r#"{k8s_namespace_name="shop"}"#, r#"{k8s_namespace_name!~".+"}"#];
+const SELECTORS: [&str; 2] = [r#"{k8s_namespace_name!="bank"}"#, r#"{k8s_namespace_name=""}"#];
 /// Every name and text of the hidden rows has this word.
 const HIDDEN: &str = "bank";
 /// The namespace and the name of each service. Two have the same name.
@@ -362,4 +363,65 @@ async fn selectors_and_label_policies_never_grant_more() {
         server.request(Method::GET, "/api/v1/query?query=traces_spanmetrics_calls_total", &token);
     responds(statistics, "a selector hides them").await;
     server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn negative_selector_hides_the_results_of_rules() {
+    let server = Server::start(now(), true).await;
+    let expr = r#"sum by (owner) (count_over_time({k8s_namespace_name="bank"} | logfmt [2h]))"#;
+    let rules = json!([
+        { "alert": "Unlabeled", "expr": expr },
+        { "alert": "Routed", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
+        { "record": "lines", "expr": expr },
+        { "record": "owner:lines:2h", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
+    ]);
+    let file = json!({ "groups": [{ "name": "all", "interval": "1s", "rules": rules }] }).to_string();
+    let load = json!({ "tenant": "default", "load": { "rules.yaml": file } });
+    responds(server.request(Method::POST, "/api/v1/admin/rules", ADMIN_TOKEN).json(&load), "200 OK").await;
+
+    let token = server.create_token(&SELECTORS[..1]).await;
+    for query in ["ALERTS{alertname='Unlabeled'}", "ALERTS{alertname='Routed'}", "lines", "owner:lines:2h"] {
+        let path = format!("/api/v1/query?query={query}");
+        responds(server.request(Method::GET, &path, ADMIN_TOKEN), "bank-team").await;
+        let restricted = answer(server.request(Method::GET, &path, &token)).await;
+        assert!(restricted.contains(r#""result":[]"#), "{query}: {restricted}");
+    }
+    server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restricted_view_has_the_declared_metadata_of_its_metrics() {
+    let server = Server::start(now(), false).await;
+    let mut message = Vec::new();
+    for namespace in ["shop", HIDDEN] {
+        let family = format!("{namespace}_orders");
+        let mut series = Vec::new();
+        for (name, value) in [("__name__", &*format!("{family}_total")), ("k8s_namespace_name", namespace)] {
+            series.extend(field(1, [field(1, name), field(2, value)].concat()));
+        }
+        let mut sample = Vec::new();
+        encoding::int64::encode(2, &((now() / 1_000_000) as i64), &mut sample);
+        series.extend(field(2, sample));
+        let mut counter = [field(2, &family), field(4, format!("Orders of the {namespace}."))].concat();
+        encoding::int32::encode(1, &1, &mut counter);
+        message.extend([field(1, series), field(3, counter)].concat());
+    }
+    let write = server.request(Method::POST, "/api/v1/write", ADMIN_TOKEN).header("content-encoding", "snappy");
+    let body = snap::raw::Encoder::new().compress_vec(&message).unwrap();
+    responds(write.header("content-type", "application/x-protobuf").body(body), "204").await;
+
+    let token = server.create_token(&SELECTORS).await;
+    for path in ["/api/v1/metadata", "/api/v1/metrics"] {
+        responds(server.request(Method::GET, path, ADMIN_TOKEN), "Orders of the bank.").await;
+        let restricted = answer(server.request(Method::GET, path, &token)).await;
+        assert!(restricted.contains("Orders of the shop.") && !restricted.contains(HIDDEN), "{restricted}");
+    }
+    server.node.stop().await;
+}
+
+/// Encodes a length-delimited protobuf field.
+fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    encoding::bytes::encode(number, &content.as_ref().to_vec(), &mut encoded);
+    encoded
 }

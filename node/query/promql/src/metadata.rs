@@ -66,6 +66,18 @@ impl MetadataEntry {
         ))
     }
 
+    /// Returns whether the auxiliary series with these attributes declares the family of any series in `names`.
+    pub fn declares_any(attributes: &Attributes, names: &BTreeSet<String>) -> bool {
+        let Some((family, entry)) = Self::of_auxiliary(attributes) else { return false };
+        // OpenMetrics omits these suffixes from the name of a family.
+        let main_suffixes = match entry.kind.as_str() {
+            "counter" => &["", "_total"][..],
+            "info" => &["", "_info"],
+            _ => &[""],
+        };
+        main_suffixes.iter().chain(entry.part_suffixes()).any(|suffix| names.contains(&format!("{family}{suffix}")))
+    }
+
     fn declared(attributes: &Attributes, help: &str) -> Option<Self> {
         let kind = attributes.get_str(TYPE_KEY)?;
         let unit = attributes.get_str(UNIT_KEY)?;

@@ -1,15 +1,18 @@
 //! Decides whether the selectors of a restriction permit a resource or a series.
 
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::remote_write::Auxiliary;
 use oteld_columnar::model::{Resource, Scope, Series, TENANT_LABEL};
 use oteld_logql::view::label_name;
 use oteld_promql::promotion::Promotion;
-use oteld_promql::{Labels, Matchers, parse_selector};
+use oteld_promql::{Labels, MatchOp, Matchers, MetadataEntry, parse_selector};
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{Limits, QueryError};
+
+use super::Restriction;
 
 /// Each leaf request compiles them again.
 const REGEXES_MAX: usize = 32;
@@ -18,6 +21,27 @@ const REGEXES_MAX: usize = 32;
 struct Condition {
     label: String,
     matcher: Matchers,
+    /// Only `=""` permits the rows without the label. They may have been computed from rows with any value.
+    permits_absence: bool,
+    /// Whether the matcher names what it permits, rather than what it excludes.
+    is_positive: bool,
+}
+
+/// How the labels of a row came about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Sender,
+    /// A rule can copy any row's text into a result, and set its other labels freely.
+    Rule,
+}
+
+impl Origin {
+    /// Prometheus reserves colons for the names of recorded series, and a rule's results may also arrive from Prometheus.
+    fn of(series: &Series) -> Self {
+        let name = &*series.metric.name;
+        let is_result = name.contains(':') || ["ALERTS", "ALERTS_FOR_STATE"].contains(&name);
+        if is_result { Origin::Rule } else { Origin::Sender }
+    }
 }
 
 impl Condition {
@@ -30,14 +54,16 @@ impl Condition {
 
 type Selector = Vec<Condition>;
 
-/// The compiled form of a [`Restriction`](super::Restriction).
+/// The compiled form of a [`Restriction`].
 pub(super) struct Filter {
     policies: Vec<Vec<Selector>>,
+    described_series: BTreeSet<String>,
     promotion: Promotion,
 }
 
 impl Filter {
-    pub(super) fn compile(policies: &[Vec<String>], limits: &Limits) -> Result<Self, QueryError> {
+    pub(super) fn compile(restriction: &Restriction, limits: &Limits) -> Result<Self, QueryError> {
+        let Restriction { policies, described_series } = restriction;
         if policies.iter().flatten().map(|text| text.matches('~').count()).sum::<usize>() > REGEXES_MAX {
             return Err(QueryError::bad(format!(
                 "the access selectors have more than {REGEXES_MAX} regular expressions"
@@ -46,13 +72,14 @@ impl Filter {
         let compile_all = |texts: &Vec<String>| texts.iter().map(|text| compile(text, limits)).collect();
         Ok(Filter {
             policies: policies.iter().map(compile_all).collect::<Result<_, _>>()?,
+            described_series: described_series.clone(),
             promotion: Promotion::new(&limits.promoted_attributes),
         })
     }
 
     /// Tests the resource of log records or spans. Their own attributes do not count.
     pub(super) fn permits_resource(&self, resource: &Resource) -> bool {
-        self.permits(resource, || self.promotion.labels_of(resource))
+        self.permits(resource, Origin::Sender, || self.promotion.labels_of(resource))
     }
 
     /// The service statistics have no resource, but describe the spans of all resources.
@@ -60,20 +87,21 @@ impl Filter {
         *scope.name != *STATISTICS_SCOPE
     }
 
-    /// The metadata of remote write describes the series of all senders, and has no labels.
     pub(super) fn permits_series(&self, series: &Series) -> bool {
+        if Auxiliary::of(&series.metric) == Some(Auxiliary::Metadata) {
+            return MetadataEntry::declares_any(&series.attributes, &self.described_series);
+        }
         Self::permits_scope(&series.scope)
-            && Auxiliary::of(&series.metric) != Some(Auxiliary::Metadata)
-            && self.permits(&series.resource, || self.promotion.series_labels(series))
+            && self.permits(&series.resource, Origin::of(series), || self.promotion.series_labels(series))
     }
 
     /// Tests the attributes of `resource`, or else the `labels`: remote write sends nearly all attributes as labels.
-    fn permits(&self, resource: &Resource, labels: impl FnOnce() -> Labels) -> bool {
+    fn permits(&self, resource: &Resource, origin: Origin, labels: impl FnOnce() -> Labels) -> bool {
         let labels = LazyCell::new(labels);
         let holds = |condition: &Condition| {
             let attributes = resource.attributes.iter().map(|(key, value)| (key, value_text(value)));
             let verdict = condition.test(attributes).or_else(|| condition.test(labels.iter()));
-            verdict.unwrap_or_else(|| condition.matcher.matches_value(""))
+            (origin == Origin::Sender || condition.is_positive) && verdict.unwrap_or(condition.permits_absence)
         };
         self.policies.iter().all(|selectors| selectors.iter().any(|selector| selector.iter().all(holds)))
     }
@@ -105,8 +133,11 @@ fn compile(text: &str, limits: &Limits) -> Result<Selector, QueryError> {
             return Err(invalid(&format!("`{}` is not an attribute", matcher.name)));
         }
         let label = label_name(&matcher.name).into_owned();
+        let permits_absence = matcher.op == MatchOp::Equal && matcher.value.is_empty();
         selector.push(Condition {
             label,
+            permits_absence,
+            is_positive: matches!(matcher.op, MatchOp::Equal | MatchOp::Regex) && !permits_absence,
             matcher: Matchers::new(&[matcher]).map_err(|error| invalid(&error.message))?,
         });
     }
@@ -115,7 +146,7 @@ fn compile(text: &str, limits: &Limits) -> Result<Selector, QueryError> {
 
 #[cfg(test)]
 mod tests {
-    use oteld_columnar::model::remote_write::untyped_metric;
+    use oteld_columnar::model::remote_write::{HELP_KEY, NAME_KEY, TYPE_KEY, UNIT_KEY, untyped_metric};
     use oteld_columnar::model::{Metric, MetricKind, SeriesId};
 
     use super::*;
@@ -125,7 +156,7 @@ mod tests {
     fn filter(policies: &[&[&str]]) -> Result<Filter, QueryError> {
         let owned =
             policies.iter().map(|selectors| selectors.iter().map(|text| (*text).to_owned()).collect());
-        Filter::compile(&Vec::from_iter(owned), &Limits::default())
+        Filter::compile(&owned.fold(Restriction::default(), Restriction::and_any_of), &Limits::default())
     }
 
     fn resource(attributes: Pairs<'_>) -> Resource {
@@ -135,13 +166,17 @@ mod tests {
     #[test]
     fn resource_needs_one_selector_of_every_policy() {
         let shop = resource(&[("k8s.namespace.name", "shop"), ("env", "prod")]);
-        let cases: [(&[&[&str]], bool); 9] = [
+        let cases: [(&[&[&str]], bool); 13] = [
             (&[&[r#"{k8s_namespace_name="shop"}"#]], true),
             (&[&[r#"{"k8s.namespace.name"=~"s.*", env!="dev"}"#]], true),
             (&[&[r#"{k8s_namespace_name=~"s"}"#]], false),
             (&[&[r#"{env="dev"}"#, r#"{env="prod"}"#]], true),
             (&[&[r#"{env="dev"}"#], &[r#"{env="prod"}"#]], false),
-            (&[&[r#"{team!="bank"}"#]], true),
+            (&[&[r#"{env!="dev"}"#]], true),
+            (&[&[r#"{team!="bank"}"#]], false),
+            (&[&[r#"{team!~"bank.*"}"#]], false),
+            (&[&[r#"{team=~"[^b]*"}"#]], false),
+            (&[&[r#"{team!="bank"}"#, r#"{team=""}"#]], true),
             (&[&[r#"{team=~".+"}"#]], false),
             (&[&["{}"]], true),
             (&[&[]], false),
@@ -177,22 +212,56 @@ mod tests {
         assert!(!permits(r#"{team!="bank"}"#, &[], &[], STATISTICS_SCOPE));
     }
 
+    fn remote_written(metric: Metric, labels: Pairs<'_>) -> Series {
+        let (resource, scope) = Default::default();
+        Series { id: SeriesId(0), resource, scope, metric: metric.into(), attributes: labels.iter().copied().collect() }
+    }
+
     #[test]
-    fn remote_write_has_verbatim_labels_and_metadata_of_all_senders() {
+    fn remote_write_has_verbatim_labels() {
         let filter = filter(&[&[r#"{"k8s.namespace.name"!="bank"}"#]]).unwrap();
-        let permits = |metric: Metric, namespace: &str| {
-            let (resource, scope) = Default::default();
-            let attributes = [("k8s.namespace.name", namespace)].into_iter().collect();
-            filter.permits_series(&Series {
-                id: SeriesId(0),
-                resource,
-                scope,
-                metric: metric.into(),
-                attributes,
-            })
-        };
-        assert_eq!(["shop", "bank"].map(|namespace| permits(untyped_metric("m"), namespace)), [true, false]);
-        assert!(!permits(Auxiliary::Metadata.metric(), "shop"));
+        for (namespace, expected) in [("shop", true), ("bank", false)] {
+            let series = remote_written(untyped_metric("m"), &[("k8s.namespace.name", namespace)]);
+            assert_eq!(filter.permits_series(&series), expected, "{namespace}");
+        }
+    }
+
+    #[test]
+    fn results_of_rules_need_positive_matchers() {
+        for name in ["ALERTS", "ALERTS_FOR_STATE", "account:failures:rate5m"] {
+            for (selector, team, expected) in [
+                (r#"{team="shop"}"#, "shop", true),
+                (r#"{team=~"shop|web"}"#, "shop", true),
+                ("{}", "", true),
+                (r#"{team!="bank"}"#, "", false),
+                (r#"{team!="bank"}"#, "on-call", false),
+                (r#"{team!~"bank"}"#, "on-call", false),
+                (r#"{team=~"shop|"}"#, "", false),
+                (r#"{team=""}"#, "", false),
+            ] {
+                let series = remote_written(untyped_metric(name), &[("team", team)]);
+                let is_permitted = filter(&[&[selector]]).unwrap().permits_series(&series);
+                assert_eq!(is_permitted, expected, "{name} {selector} {team}");
+            }
+        }
+    }
+
+    #[test]
+    fn declared_metadata_needs_a_series_of_its_family() {
+        for (family, kind, name, expected) in [
+            ("orders_total", "counter", "orders_total", true),
+            ("orders", "counter", "orders_total", true),
+            ("wait", "histogram", "wait_bucket", true),
+            ("wait", "gauge", "wait_count", false),
+            ("loans", "counter", "orders_total", false),
+        ] {
+            let restriction = Restriction::default().and_any_of(vec![r#"{team=""}"#.into()]);
+            let restriction = restriction.with_metadata_of([name.to_owned()].into());
+            let attributes = [(NAME_KEY, family), (HELP_KEY, "Text."), (TYPE_KEY, kind), (UNIT_KEY, "")];
+            let declaration = remote_written(Auxiliary::Metadata.metric(), &attributes);
+            let filter = Filter::compile(&restriction, &Limits::default()).unwrap();
+            assert_eq!(filter.permits_series(&declaration), expected, "{family} {kind} {name}");
+        }
     }
 
     #[test]

@@ -6,6 +6,8 @@
 mod filter;
 mod scan;
 
+use std::collections::BTreeSet;
+
 use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +23,9 @@ use crate::dispatch::{LeafCaches, LeafReply, LeafRequest, leaf};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restriction {
     policies: Vec<Vec<String>>,
+    /// The names of the series whose declared metadata is permitted. Declarations have no labels for the policies to test.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    described_series: BTreeSet<String>,
 }
 
 impl Restriction {
@@ -31,6 +36,12 @@ impl Restriction {
         self
     }
 
+    /// Permits the metadata that remote write declared for the series with these names, which must be permitted ones.
+    #[must_use]
+    pub fn with_metadata_of(self, described_series: BTreeSet<String>) -> Self {
+        Restriction { described_series, ..self }
+    }
+
     pub fn permits_all(&self) -> bool {
         self.policies.is_empty()
     }
@@ -38,7 +49,7 @@ impl Restriction {
     /// # Errors
     /// If a selector is invalid. Every request with this restriction would then fail.
     pub fn check(&self, limits: &Limits) -> Result<(), QueryError> {
-        Filter::compile(&self.policies, limits).map(drop)
+        Filter::compile(self, limits).map(drop)
     }
 
     /// Same as [`LeafCaches::execute`], for the permitted rows.
@@ -64,7 +75,7 @@ impl Restriction {
         if oteld_env::mutant("selector-not-applied") {
             return leaf(context, request);
         }
-        let filter = Filter::compile(&self.policies, context.limits)?;
+        let filter = Filter::compile(self, context.limits)?;
         let scan = RestrictedScan { inner: context.scan, filter: &filter };
         // The caches are derived from all rows, and must not learn of only some.
         leaf(&LeafContext { scan: &scan, ..context.clone() }, request)

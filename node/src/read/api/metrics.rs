@@ -15,7 +15,7 @@ use oteld_query::promql::{
 use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, duration_nanos, invalid};
 use crate::read::execute::promql::execute;
-use crate::read::execute::{merge, run};
+use crate::read::execute::{catalog, merge};
 use crate::read::leaf_client::{LeafOptions, QueryDeadline, QueryOutcome};
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -54,7 +54,7 @@ async fn list(Context { state, tenant, .. }: &Context, time_ms: Range<i64>) -> R
     let request =
         CatalogRequest { selectors: Vec::new(), start_ms, end_ms, what: what.clone(), only_raw: false };
     let QueryOutcome { value: replies, incomplete, budget, .. } =
-        run(state, tenant, request, LeafOptions::default()).await?;
+        catalog::list(state, tenant, request, LeafOptions::default()).await?;
     let limits = state.limits.clone();
     let render = move || {
         let mut metrics = Vec::new();

@@ -10,6 +10,7 @@ pub(crate) mod traceql;
 pub(crate) mod statistics;
 pub(crate) mod service_totals;
 pub(crate) mod errors;
+pub(crate) mod catalog;
 pub(super) mod result_cache;
 mod scattered;
 mod semi_join;

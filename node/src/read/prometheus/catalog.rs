@@ -12,7 +12,7 @@ use super::params::{Params, parse_selectors, unescape_label_name};
 use super::query::{now_ms, with_timeout};
 use super::respond::{ApiResult, Success, series_data, strings_data};
 use crate::read::TRUNCATED;
-use crate::read::execute::{merge, run};
+use crate::read::execute::{catalog, merge};
 use crate::read::leaf_client::{QueryOutcome, ReadState};
 
 /// Lookback of the `metadata` endpoint. oteld has no scrape targets, so it lists the metrics with recent
@@ -70,7 +70,7 @@ async fn look_up(state: &ReadState, params: &Params, what: CatalogWhat) -> ApiRe
             only_raw: options.only_raw,
         };
         let QueryOutcome { value: replies, incomplete, budget, .. } =
-            run(state, &params.tenant, request, options).await.map_err(ApiError::execution)?;
+            catalog::list(state, &params.tenant, request, options).await.map_err(ApiError::execution)?;
         let limits = state.limits.clone();
         let merged = merge(state, move || {
             let catalog = merge_catalogs(replies, &what, &limits)?;
