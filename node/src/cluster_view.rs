@@ -15,11 +15,14 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::lease::Lease;
+
 /// A shared, automatically updated view of the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterView {
     state: watch::Receiver<Arc<ClusterState>>,
     map: Arc<RwLock<ShardMap>>,
+    lease: Lease,
 }
 
 impl ClusterView {
@@ -27,7 +30,7 @@ impl ClusterView {
     pub fn follow(env: &Env, state: watch::Receiver<Arc<ClusterState>>) -> Self {
         let mut map = ShardMap::default();
         map.adopt_state(&state.borrow().shards);
-        let view = ClusterView { state, map: Arc::new(RwLock::new(map)) };
+        let view = ClusterView { state, map: Arc::new(RwLock::new(map)), lease: Lease::default() };
         let mut changes = view.state.clone();
         let map = view.map.clone();
         env.tasks.spawn(async move {
@@ -42,6 +45,17 @@ impl ClusterView {
     /// The newest state of the metadata that reached this node.
     pub fn state(&self) -> Arc<ClusterState> {
         self.state.borrow().clone()
+    }
+
+    /// Tells whether [`Self::state`] has all changes of access.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Brings the shard map up to date with [`Self::state`], which it otherwise follows in the background.
+    pub fn refresh_shards(&self) {
+        let state = self.state();
+        self.map.write().adopt_state(&state.shards);
     }
 
     /// Returns the cluster state, overlaid with any newer shard configurations received from peers.

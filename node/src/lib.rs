@@ -6,6 +6,7 @@ pub mod signals;
 pub mod tls;
 pub mod telemetry;
 pub mod tenancy;
+pub mod lease;
 pub mod cluster_view;
 pub mod readiness;
 pub mod peers;
@@ -15,6 +16,7 @@ pub mod auth;
 pub mod quota;
 
 pub mod storage;
+pub mod metadata_sync;
 pub mod write;
 pub mod read;
 mod jobs;

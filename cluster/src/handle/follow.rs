@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use oteld_env::Disk;
@@ -48,8 +49,12 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Option<ClusterState> {
 /// Persists the metadata whenever it changes, skipping to the newest version if changes outpace the disk.
 pub(super) async fn save(inner: Arc<Inner>) {
     let mut states = inner.state.subscribe();
+    if states.borrow().changed_at > inner.saved_index.load(Ordering::Acquire) {
+        states.mark_changed();
+    }
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update().clone();
+        let index = state.changed_at;
         let env = inner.env.clone();
         let path = saved_path(&inner.dir);
         let written =
@@ -57,6 +62,8 @@ pub(super) async fn save(inner: Arc<Inner>) {
         if let Err(error) = written.await {
             tracing::warn!(%error, "cannot save the local copy of the metadata");
         }
+        // A full disk must not block a revocation, so a failure counts too.
+        inner.saved_index.store(index, Ordering::Release);
     }
 }
 

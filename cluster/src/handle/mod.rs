@@ -22,7 +22,7 @@ mod duplicate_name;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,6 +96,8 @@ struct Inner {
     channels: Channels,
     /// Local copy of the cluster metadata, published to watchers.
     state: watch::Sender<Arc<ClusterState>>,
+    /// See [`MetaHandle::saved_index`].
+    saved_index: AtomicU64,
     /// The id under which this node last registered; `None` before its first registration.
     node_id: watch::Sender<Option<NodeId>>,
     registration: watch::Sender<Registration>,
@@ -191,6 +193,7 @@ impl MetaHandle {
             my,
             options,
             dir: dir.to_owned(),
+            saved_index: AtomicU64::new(saved.as_ref().map_or(0, |state| state.changed_at)),
             state: watch::Sender::new(Arc::new(saved.unwrap_or_default())),
             node_id: watch::Sender::new(node_id),
             registration: watch::Sender::new(Registration::Pending),
@@ -254,6 +257,19 @@ impl MetaHandle {
     /// Returns the local copy of the metadata, which may be stale.
     pub fn state(&self) -> Arc<ClusterState> {
         self.inner.state.borrow().clone()
+    }
+
+    /// Replaces the local copy of the metadata by another node's, if that is newer.
+    pub fn adopt(&self, state: ClusterState) {
+        // A member of a replaced group must rejoin first, or it could announce itself as the leader of the new one.
+        if !self.inner.is_superseded(state.changed_at) {
+            self.inner.publish(Arc::new(state));
+        }
+    }
+
+    /// Returns the log index of the last copy of the metadata that this node saved, or that its disk refused.
+    pub fn saved_index(&self) -> u64 {
+        self.inner.saved_index.load(Ordering::Acquire)
     }
 
     /// Subscribes to the state of this node's registration.

@@ -70,6 +70,7 @@ async fn revoke_token(State(gatherer): State<Gatherer>, Path(id): Path<String>) 
     let id =
         id.ok_or_else(|| AdminError::NotFound("no token has this id; see `otelctl token list`".to_owned()))?;
     gatherer.commit(Command::RemoveToken { id }).await?;
+    gatherer.sync.spread().await?;
     Ok(Json(ChangeResponse { message: format!("token {id} is revoked") }))
 }
 
@@ -125,10 +126,15 @@ async fn change_tenant(
     if current.redaction != policy.redaction {
         message += "; redaction applies to the data that arrives from now on, not to stored data";
     }
+    // A repeated request waits too, because the first may have failed after its commit.
+    let has_redaction = !(current.redaction.is_empty() && policy.redaction.is_empty());
     let hash_key = HashKey(gatherer.env.random.next_u128().to_le_bytes());
     let expect = expect.unwrap_or(current).into();
     let policy = policy.into();
     gatherer.commit(Command::SetTenantPolicy { tenant, expect, policy, hash_key }).await?;
+    if has_redaction {
+        gatherer.sync.spread().await?;
+    }
     Ok(Json(ChangeResponse { message }))
 }
 

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::verdict::ClusterReport;
+use crate::metadata_sync::MetadataSync;
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::Unreachable;
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
@@ -27,6 +28,7 @@ pub struct Gatherer {
     pub(super) env: Env,
     pub(crate) own_name: Arc<str>,
     pub(crate) meta: MetaHandle,
+    pub(crate) sync: MetadataSync,
     pub(super) peers: Peers,
     /// The time from the announcement that a change will delete data to that deletion.
     pub(crate) notice: Duration,
@@ -39,14 +41,15 @@ impl Gatherer {
     /// missing nodes even before the cluster has formed.
     pub fn new(
         env: &Env,
-        own_name: &str,
         meta: MetaHandle,
+        sync: MetadataSync,
         peers: Peers,
         own: OwnStatusSource,
         unreachable: watch::Receiver<Unreachable>,
         notice: Duration,
     ) -> Self {
-        Gatherer { env: env.clone(), own_name: own_name.into(), meta, peers, notice, own, unreachable }
+        let own_name = own.name.as_str().into();
+        Gatherer { env: env.clone(), own_name, meta, sync, peers, notice, own, unreachable }
     }
 
     /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::gather::Gatherer;
 use super::verdict::ClusterReport;
+use crate::metadata_sync::NotSpread;
 
 /// Maximum attempts to commit `otelctl shards accept-loss` for a shard whose configuration changes
 /// concurrently.
@@ -43,6 +44,12 @@ pub enum AdminError {
     Unavailable(String),
     #[error("{0}")]
     NoResponse(String),
+}
+
+impl From<NotSpread> for AdminError {
+    fn from(error: NotSpread) -> Self {
+        AdminError::NoResponse(error.to_string())
+    }
 }
 
 impl From<ProposeError> for AdminError {

@@ -8,6 +8,7 @@ use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, StatusCode};
 use oteld_types::policy::{Scope, TokenError};
 
+use crate::lease::Unconfirmed;
 use crate::rejection::reject;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +19,7 @@ pub(super) enum Denial {
     Jwt(&'static str),
     UnknownKey,
     KeysUnavailable,
+    StaleMetadata(Unconfirmed),
     Scope(Scope),
     NoTenant,
     AmbiguousTenant,
@@ -52,7 +54,7 @@ impl Denial {
         use Denial::*;
         match self {
             // Exporters drop their data after a 401, but these credentials may be valid.
-            Token(TokenError::TooNew) | KeysUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Token(TokenError::TooNew) | KeysUnavailable | StaleMetadata(_) => StatusCode::SERVICE_UNAVAILABLE,
             Missing | Malformed | Token(_) | Jwt(_) | UnknownKey => StatusCode::UNAUTHORIZED,
             Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | NoSelector | Restricted | CrossOrigin | ForeignHost => {
                 StatusCode::FORBIDDEN
@@ -87,6 +89,7 @@ impl fmt::Display for Denial {
             Denial::Jwt(reason) => return write!(f, "invalid JWT: {reason}"),
             Denial::UnknownKey => "invalid JWT: the issuer does not publish its signing key",
             Denial::KeysUnavailable => "cannot verify the JWT yet: the issuer's signing keys are unavailable; retry",
+            Denial::StaleMetadata(reason) => return write!(f, "unavailable: {reason}"),
             Denial::Scope(scope) => return write!(f, "permission denied: this request needs the {scope} scope"),
             Denial::NoTenant => "permission denied: the JWT has no valid tenant in the claim that `oidc.tenant_claim` names",
             Denial::AmbiguousTenant => "the credentials have several tenants: select one with X-Scope-OrgID",

@@ -247,6 +247,7 @@ fn principal(config: &OidcConfig, claims: &Value) -> Principal {
         scopes,
         tenants,
         selectors: (!is_unrestricted).then_some(selectors),
+        is_revocable: false,
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) struct Principal {
     pub tenants: Option<BTreeSet<Tenant>>,
     /// The caller reads the rows that any of them selects. `None` means all rows.
     pub selectors: Option<Vec<String>>,
+    /// Whether the credential is a token in the metadata, which a command can revoke.
+    pub is_revocable: bool,
 }
 
 impl Principal {
@@ -28,6 +30,7 @@ impl Principal {
             scopes: scopes.iter().copied().collect(),
             tenants: None,
             selectors: None,
+            is_revocable: false,
         }
     }
 
@@ -39,6 +42,7 @@ impl Principal {
             scopes: scopes.clone(),
             tenants: grant.tenants().map(|names| names.map(Tenant::new).collect()),
             selectors: (!selectors.is_empty()).then(|| selectors.clone()),
+            is_revocable: true,
         }
     }
 

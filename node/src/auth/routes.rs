@@ -111,6 +111,10 @@ impl Guard {
         let secret = if auth.is_enabled { credentials::parse(&head.headers)? } else { None };
         let mut principal = auth.authenticate(view, secret.as_ref()).await?;
         *name = std::mem::take(&mut principal.name);
+        let is_revocable = principal.is_revocable;
+        if is_revocable {
+            auth.check_revocation(view, secret.as_ref(), *scope).await?;
+        }
         match *scope {
             Some(scope) if principal.has(scope) => {}
             Some(scope) if secret.is_some() => return Err(Denial::Scope(scope)),
@@ -140,7 +144,9 @@ impl Guard {
                 view = view.and_then(|view| view.with_label_policy(&head.headers));
             }
             let guard = self.clone();
-            let is_authorized = move || guard.auth.verify(&guard.view, secret.as_ref()).is_ok();
+            let is_authorized = move || {
+(!is_revocable || guard.view.lease().is_recent()) && guard.auth.verify(&guard.view, secret.as_ref()).is_ok()
+};
             head.extensions.insert(RequestContext::new(view, is_authorized));
         }
         Ok(())

@@ -108,6 +108,7 @@ async fn end_rule(
         )));
     }
     deletions.gatherer.commit(Command::EndRetentionRule { id }).await?;
+    deletions.gatherer.sync.spread().await?;
     let message = format!("retention rule {id} removed; any rows that it has deleted stay deleted");
     Ok(Json(ChangeResponse { message }))
 }

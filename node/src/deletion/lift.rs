@@ -36,7 +36,7 @@ impl Deletions {
         }
         let revision = self.commit_revision(Command::CompleteLift { ids }).await?;
         self.await_report(|report| have_fronts_applied(report, revision)).await;
-        Ok(())
+        Ok(self.gatherer.sync.spread().await?)
     }
 
     /// Commits a command, and returns a revision of the tombstones that includes it.

@@ -77,6 +77,7 @@ impl Deletions {
             let is_late = Instant::now() >= deadline;
             // Reads with eventual consistency use one replica, and a write uses any front, so wait for all that respond.
             if has_quorum && (behind.is_empty() && have_fronts_applied(&report, *id) || is_late) {
+                self.gatherer.sync.spread().await?;
                 return Ok(*id);
             } else if is_late {
                 return Err(AdminError::NoResponse(format!(

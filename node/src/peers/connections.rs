@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use oteld_env::{Dialer, Env};
 use oteld_rpc::jobs::jobs_client::JobsClient;
 use oteld_rpc::node::StatusRequest;
+use oteld_rpc::node::copies_client::CopiesClient;
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::ruler::ruler_client::RulerClient;
 use parking_lot::Mutex;
@@ -105,6 +106,11 @@ impl Peers {
     /// Returns a client for the states of rule groups on the front at `address`.
     pub fn ruler_client(&self, address: &str) -> RulerClient<Channel> {
         RulerClient::new(self.channel(address, Purpose::Calls)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns a client for the copy of the metadata on the node at `address`.
+    pub fn copies_client(&self, address: &str) -> CopiesClient<Channel> {
+        CopiesClient::new(self.channel(address, Purpose::Calls)).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Returns a client that probes the periodic jobs of the front at `address`.

@@ -29,6 +29,7 @@ use self::isolation::{InFlight, Lane};
 use self::rate::RateLimiter;
 use self::series::ActiveSeries;
 pub use self::writes::{ExcessPoints, Throttled, WritePermit};
+use crate::lease::Lease;
 
 /// Limit on the tenants with a state of their own. Further tenants without a policy share one, because clients can invent
 /// tenant names.
@@ -72,6 +73,8 @@ impl Default for QuotaOptions {
 /// The tenants that recently used this front.
 pub struct Tenants {
     metadata: watch::Receiver<Arc<ClusterState>>,
+    /// `None` if the metadata never changes.
+    lease: Option<Lease>,
     options: QuotaOptions,
     states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
     classifier: Mutex<Classifier>,
@@ -109,7 +112,13 @@ impl Tenants {
         let discards = Mutex::default();
         let queries = FairQueue::new(options.queries_max);
         let waiting_bytes = Semaphore::new(3 * options.waiting_bytes_max);
-        Tenants { metadata, options, states, classifier, discards, queries, waiting_bytes }
+        Tenants { metadata, lease: None, options, states, classifier, discards, queries, waiting_bytes }
+    }
+
+    /// Admits writes only while `lease` confirms the metadata.
+    #[must_use]
+    pub fn with_lease(self, lease: Lease) -> Self {
+        Tenants { lease: Some(lease), ..self }
     }
 
     /// Creates the tenants of a cluster with fixed policies. For tests of handlers.

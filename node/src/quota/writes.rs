@@ -87,10 +87,20 @@ impl Tenants {
             slot =
                 timeout_at(deadline + self.options.write_wait_max / 4, pacing).await.map_err(|_| refuse())?;
         }
+        self.confirm_metadata(wait_max.max(self.options.write_wait_max / 4)).await?;
         permit.redactor = self
             .redactor(tenant, &state)
             .map_err(|error| Discard::of_request(DiscardReason::Unavailable, error.0))?;
         Ok(state.writes.run(slot, write(permit)).await)
+    }
+
+    /// Waits until the front has all redaction rules and deletions. Even a write that misses its quorum is stored, so none may
+    /// leave a front that could lack one.
+    async fn confirm_metadata(&self, wait_max: Duration) -> Result<(), Discard> {
+        let has_joined = self.metadata.borrow().cluster.is_some();
+        let Some(lease) = self.lease.as_ref().filter(|_| has_joined) else { return Ok(()) };
+        let confirmed = lease.confirm(wait_max).await;
+        confirmed.map_err(|error| Discard::of_request(DiscardReason::Unavailable, format!("unavailable: {error}")))
     }
 
     /// Fails if the rules are unknown or cannot be applied, because the data must not be stored without them.

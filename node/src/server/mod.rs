@@ -43,6 +43,8 @@ use self::startup::Startup;
 use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError, Role};
+use crate::lease::Lease;
+use crate::metadata_sync::MetadataSync;
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::FailureDetector;
 use crate::readiness::{NotReady, Readiness};
@@ -85,6 +87,7 @@ pub struct Node {
     config: Arc<Config>,
     addresses: Addresses,
     meta: MetaHandle,
+    lease: Lease,
     admin: Gatherer,
     store: Option<Store>,
     metrics: NodeMetrics,
@@ -139,10 +142,11 @@ impl Node {
         let detector =
             FailureDetector::new(&config.node.name, founders(&config), view.clone(), peers.clone());
         let unreachable = detector.unreachable();
+        let sync = MetadataSync::new(&config.node.name, env.random.clone(), meta.clone(), view.clone(), peers.clone(), parts.clone());
         let gatherer = Gatherer::new(
             &env,
-            &config.node.name,
             meta.clone(),
+            sync,
             peers.clone(),
             metrics.own_status(),
             unreachable.clone(),
@@ -152,6 +156,7 @@ impl Node {
             config: config.clone(),
             addresses: Addresses::default(),
             meta: meta.clone(),
+            lease: view.lease().clone(),
             admin: gatherer.clone(),
             store: store.clone(),
             metrics: metrics.clone(),
@@ -187,6 +192,7 @@ impl Node {
         }
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(self.security.clone().run()));
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(detector.run()));
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(gatherer.sync.clone().run()));
     }
 
     pub fn name(&self) -> &str {
@@ -230,6 +236,11 @@ impl Node {
     /// Returns this node's copy of the cluster metadata.
     pub fn cluster(&self) -> Arc<ClusterState> {
         self.meta.state()
+    }
+
+    /// The lease on that copy, so that a test can keep an isolated node serving.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
     }
 
     /// Returns this node's status in the metadata Raft group; `None` if it is not a member.

@@ -180,7 +180,7 @@ fn build_info(front: &Front) -> RequestBuilder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_lifecycle_survives_meta_outage_without_leaks() {
+async fn token_lifecycle_survives_restarts_without_leaks() {
     if !has_otelctl() {
         return;
     }
@@ -237,9 +237,10 @@ async fn token_lifecycle_survives_meta_outage_without_leaks() {
             .await;
     }
 
+    // Alone, a front cannot know whether a token was revoked since.
     cluster.nodes_mut().for_each(|node| node.kill());
     cluster.fronts[1].start();
-    responds(build_info(&kept), "200 OK").await;
+    responds(build_info(&kept), "no majority").await;
     responds(build_info(&revoked), "401").await;
     cluster.fronts[0].wipe();
     cluster.fronts[0].start();

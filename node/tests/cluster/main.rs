@@ -47,6 +47,7 @@ mod several_tenants;
 mod widths;
 mod senders;
 mod signals;
+mod stale_front;
 mod terminal;
 mod statistics;
 mod status;

@@ -57,8 +57,12 @@ async fn restore_settings(
     if matches!(step, RestoreStep::Plan | RestoreStep::PlanRowsOnly) {
         return Ok((Extension(AuditDetail("dry run".to_owned())), Json(outcome)));
     }
+    let has_changes = !entries.is_empty();
     for commands in entries {
         gatherer.commit_all(commands).await?;
+    }
+    if has_changes {
+        gatherer.sync.spread().await?;
     }
     // Otherwise, rows would be reported as restored and expire a moment later.
     gatherer.await_cluster_time().await;

@@ -153,7 +153,7 @@ impl Follower {
         let mut sent = Instant::now();
         while Instant::now() < end {
             if !self.context.is_authorized() {
-                return close(socket, close_code::POLICY, "the credentials have expired or were revoked")
+                return close(socket, close_code::POLICY, "the credentials have expired, were revoked, or cannot be verified")
                     .await;
             }
             let message = match self.next_message().await {

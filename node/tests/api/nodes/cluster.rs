@@ -214,6 +214,12 @@ impl Cluster {
         }
     }
 
+    /// Lets the front send writes without a majority, as it does for a moment after it has lost one.
+    pub(crate) fn renew_lease_of_front(&self) {
+        let confirmation = oteld::lease::Confirmation { started: tokio::time::Instant::now(), is_registered: true };
+        self.front.as_ref().unwrap().lease().renew(confirmation);
+    }
+
     /// Sends one log record with an idempotency key, retrying on 503. Returns the HTTP status.
     pub(crate) async fn write_under(&self, key: &str, body: &str) -> u16 {
         let deadline = Instant::now() + TIMEOUT;

@@ -239,6 +239,7 @@ async fn conflicting_body_accepted_by_lagging_replica_is_kept() {
     cluster.stop_storage(1).await;
     cluster.start_storage_unready(2).await;
     wait_until("the one that missed the first has the second", async || {
+        cluster.renew_lease_of_front();
         assert_eq!(cluster.write_once_under("key", "second").await, 503, "one replica is not a majority");
         cluster.metric(2, "oteld.store.wal_groups") > 0
     })

@@ -1,0 +1,108 @@
+//! The time for which a node may enforce access rules from its own copy of the metadata (`docs/design/security.md`).
+//!
+//! A copy that was confirmed at some instant has every change of access whose command had succeeded by then. A later command
+//! succeeds only once this node has its change, or [`LEASE_TIME`] has passed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+pub const LEASE_TIME: Duration = Duration::from_secs(3);
+
+/// The node's copy of the metadata may lack a change of access.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+#[error(
+    "no majority of the storage nodes or of the meta group confirmed this node's tokens, redaction rules and deletions in \
+     time; retry"
+)]
+pub struct Unconfirmed;
+
+/// A successful check that the node's copy of the metadata is current.
+#[derive(Clone, Copy, Debug)]
+pub struct Confirmation {
+    /// When the node began to ask the others.
+    pub started: Instant,
+    /// Whether the metadata lists this node. Commands do not wait for other nodes, so these confirm for each request.
+    pub is_registered: bool,
+}
+
+impl Confirmation {
+    fn covers(self, time: Instant) -> bool {
+        time <= if self.is_registered { self.started + LEASE_TIME } else { self.started }
+    }
+}
+
+/// A node's latest [`Confirmation`]. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Lease {
+    latest: watch::Sender<Option<Confirmation>>,
+    demand: Arc<Notify>,
+}
+
+impl Lease {
+    /// Returns once the node's metadata has every change of access that succeeded before this call: at once, unless the lease
+    /// has expired.
+    ///
+    /// # Errors
+    /// If the lease is not renewed within `wait_max`.
+    pub async fn confirm(&self, wait_max: Duration) -> Result<(), Unconfirmed> {
+        let now = Instant::now();
+        if self.latest.borrow().is_some_and(|latest| latest.covers(now)) {
+            return Ok(());
+        }
+        self.demand.notify_one();
+        let mut confirmations = self.latest.subscribe();
+        let renewed = confirmations.wait_for(|latest| latest.is_some_and(|latest| latest.covers(now)));
+        if timeout(wait_max, renewed).await.is_ok() { Ok(()) } else { Err(Unconfirmed) }
+    }
+
+    /// Returns whether the node keeps confirming its metadata. For the repeated checks of a long-lived request.
+    pub fn is_recent(&self) -> bool {
+        self.latest.borrow().is_some_and(|latest| latest.started.elapsed() <= LEASE_TIME)
+    }
+
+    pub fn renew(&self, confirmation: Confirmation) {
+        self.latest.send_replace(Some(confirmation));
+    }
+
+    /// Returns once a request waits for a renewal.
+    pub(crate) async fn demanded(&self) {
+        self.demand.notified().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const WAIT: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_counts_from_the_start_of_its_confirmation() {
+        let lease = Lease::default();
+        let started = Instant::now();
+        assert_eq!(lease.confirm(WAIT).await, Err(Unconfirmed));
+        lease.renew(Confirmation { started, is_registered: true });
+        assert_eq!(lease.confirm(WAIT).await, Ok(()));
+        sleep(LEASE_TIME - WAIT / 2).await;
+        assert!(!lease.is_recent());
+        assert_eq!(lease.confirm(WAIT).await, Err(Unconfirmed));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unregistered_node_confirms_for_each_request() {
+        let lease = Lease::default();
+        let renew = async {
+            lease.demanded().await;
+            lease.renew(Confirmation { started: Instant::now(), is_registered: false });
+        };
+        assert_eq!(tokio::join!(lease.confirm(WAIT), renew).0, Ok(()));
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(lease.confirm(WAIT).await, Err(Unconfirmed));
+    }
+}
