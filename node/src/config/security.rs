@@ -237,6 +237,13 @@ impl Config {
                 "has no effect without `auth.admin_token_file` or `oidc.issuer`",
             );
         }
+        if self.authenticates() && !self.telemetry.endpoint.is_empty() && self.telemetry.tenant.is_empty() {
+            return invalid(
+                "telemetry.tenant",
+                "is required with authentication, because the node's log quotes the queries of all tenants; name a \
+                 tenant that only operators read",
+            );
+        }
         for (key, scopes) in
             [("auth.anonymous_scopes", &auth.anonymous_scopes), ("oidc.default_scopes", &oidc.default_scopes)]
         {
@@ -325,6 +332,7 @@ mod tests {
     fn incomplete_security_settings_are_rejected() {
         for (flags, key) in [
             ("listen.hosts=oteld.example:8081", "listen.hosts"),
+            ("auth.admin_token_file=a telemetry.endpoint=localhost:4317", "telemetry.tenant"),
             ("tls.client_ca_file=ca", "tls.cert_file"),
             ("tls.cert_file=a tls.key_file=b", "tls.ca_file"),
             ("auth.anonymous_scopes=write", "auth.anonymous_scopes"),
