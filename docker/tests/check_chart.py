@@ -185,7 +185,7 @@ def a_reinstallation_needs_every_volume():
 
 def only_a_disabled_protection_opens_the_pods():
     assert "open: true" not in run(helm("template"))
-    rendered = run(helm("template --set config.listen.hosts[0]=oteld.example.com", "minimal"))
+    rendered = run(helm("template --set config.listen.hosts={oteld.example.com}", "minimal"))
     for expected in ["open: true", "- test-oteld.minimal.svc\n", "- oteld.example.com\n"]:
         assert expected in rendered, expected
 

@@ -56,9 +56,8 @@ impl Denial {
             // Exporters drop their data after a 401, but these credentials may be valid.
             Token(TokenError::TooNew) | KeysUnavailable | StaleMetadata(_) => StatusCode::SERVICE_UNAVAILABLE,
             Missing | Malformed | Token(_) | Jwt(_) | UnknownKey => StatusCode::UNAUTHORIZED,
-            Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | NoSelector | Restricted | CrossOrigin | ForeignHost => {
-                StatusCode::FORBIDDEN
-            }
+            Scope(_) | NoTenant | AmbiguousTenant | OtherTenant | NoSelector | Restricted | CrossOrigin
+            | ForeignHost => StatusCode::FORBIDDEN,
         }
     }
 

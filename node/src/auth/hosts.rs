@@ -31,8 +31,14 @@ struct Hosts(BTreeSet<String>);
 impl Hosts {
     fn of(config: &Config, audience: Audience) -> Self {
         let Config { listen, advertise, meta, rules, .. } = config;
-        let mut addresses =
-            vec![&*listen.otlp_grpc, &listen.otlp_http, &listen.query, &listen.admin, &listen.node, advertise];
+        let mut addresses = vec![
+            &*listen.otlp_grpc,
+            &listen.otlp_http,
+            &listen.query,
+            &listen.admin,
+            &listen.node,
+            advertise,
+        ];
         addresses.extend(meta.members.iter().filter_map(|member| Some(member.split_once('=')?.1)));
         let external_url = Url::parse(&rules.external_url).ok();
 
@@ -50,7 +56,8 @@ impl Hosts {
     fn admits(&self, request: &Request) -> bool {
         let mut headers = request.headers().get_all(HOST).iter();
         request.uri().host().is_none_or(|host| self.contains(host))
-            && headers.all(|value| Authority::try_from(value.as_bytes()).is_ok_and(|of| self.contains(of.host())))
+            && headers
+                .all(|value| Authority::try_from(value.as_bytes()).is_ok_and(|of| self.contains(of.host())))
     }
 
     /// Every IP address counts as the node's own, because DNS has no part in reaching one.
@@ -104,7 +111,11 @@ async fn check(State(state): State<Arc<HostCheck>>, mut request: Request, next: 
     if !state.hosts.admits(&request) {
         if !state.authenticates {
             let client = request.extensions().get::<SocketAddr>().copied();
-            state.audit.denied(AuditRecord { client, ..AuditRecord::default() }, &request, &Denial::ForeignHost);
+            state.audit.denied(
+                AuditRecord { client, ..AuditRecord::default() },
+                &request,
+                &Denial::ForeignHost,
+            );
             return Box::pin(Denial::ForeignHost.respond(request)).await;
         }
         request.extensions_mut().insert(ForeignHost);
@@ -119,7 +130,8 @@ mod tests {
     use super::*;
 
     fn admits(config: &Config, uri: &str, headers: &[&str]) -> bool {
-        let request = headers.iter().fold(http::Request::get(uri), |request, host| request.header(HOST, *host));
+        let request =
+            headers.iter().fold(http::Request::get(uri), |request, host| request.header(HOST, *host));
         Hosts::of(config, Audience::Clients).admits(&request.body(Body::empty()).unwrap())
     }
 
@@ -128,10 +140,26 @@ mod tests {
         let mut config = Config { advertise: "front-1:7070".into(), ..Config::default() };
         config.listen.hosts = vec!["OTeld.internal".into()];
         config.rules.external_url = "https://console.example/oteld".into();
-        for own in ["localhost:1", "LOCALHOST.", "10.0.0.1", "[::1]:1", "front-1:8081", "oteld.internal", "console.example"] {
+        for own in [
+            "localhost:1",
+            "LOCALHOST.",
+            "10.0.0.1",
+            "[::1]:1",
+            "front-1:8081",
+            "oteld.internal",
+            "console.example",
+        ] {
             assert!(admits(&config, "/", &[own]), "{own}");
         }
-        for foreign in ["site.example", "localhost.site.example", "127.0.0.1.site.example", "a.oteld.internal", "front-2", PEER_HOST, ""] {
+        for foreign in [
+            "site.example",
+            "localhost.site.example",
+            "127.0.0.1.site.example",
+            "a.oteld.internal",
+            "front-2",
+            PEER_HOST,
+            "",
+        ] {
             assert!(!admits(&config, "/", &[foreign]), "{foreign}");
         }
         config.listen.hosts = vec![ANY_HOST.into()];

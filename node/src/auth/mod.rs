@@ -117,7 +117,12 @@ impl Authenticator {
     }
 
     /// Verifies a token again, once the node is known to have all revocations.
-    async fn check_revocation(&self, view: &ClusterView, secret: Option<&Secret>, scope: Option<Scope>) -> Result<(), Denial> {
+    async fn check_revocation(
+        &self,
+        view: &ClusterView,
+        secret: Option<&Secret>,
+        scope: Option<Scope>,
+    ) -> Result<(), Denial> {
         match view.lease().confirm(PENDING_TIMEOUT).await {
             // Monitoring is needed most when the cluster has no majority.
             Err(unconfirmed) if scope != Some(Scope::Monitor) => Err(Denial::StaleMetadata(unconfirmed)),

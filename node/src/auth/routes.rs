@@ -145,8 +145,9 @@ impl Guard {
             }
             let guard = self.clone();
             let is_authorized = move || {
-(!is_revocable || guard.view.lease().is_recent()) && guard.auth.verify(&guard.view, secret.as_ref()).is_ok()
-};
+                (!is_revocable || guard.view.lease().is_recent())
+                    && guard.auth.verify(&guard.view, secret.as_ref()).is_ok()
+            };
             head.extensions.insert(RequestContext::new(view, is_authorized));
         }
         Ok(())

@@ -221,7 +221,11 @@ mod tests {
     fn the_environment_overrides_the_file() {
         let config = load_text(
             "node: {name: a, roles: [front, meta]}\nlisten: {otlp_grpc: '127.0.0.1:1'}",
-            &[("OTELD_LISTEN_OTLP_GRPC", "127.0.0.1:2"), ("OTELD_NODE_ROLES", "meta, storage"), ("PATH", "x")],
+            &[
+                ("OTELD_LISTEN_OTLP_GRPC", "127.0.0.1:2"),
+                ("OTELD_NODE_ROLES", "meta, storage"),
+                ("PATH", "x"),
+            ],
         )
         .expect("a valid configuration");
         assert_eq!(config.listen.otlp_grpc, "127.0.0.1:2");

@@ -177,7 +177,8 @@ impl Config {
 
     /// Returns whether `listen.node` is beyond loopback and accepts plaintext. Tokens do not protect it.
     pub fn exposes_node_listener(&self) -> bool {
-        is_beyond_loopback(&self.listen.node) && !(self.tls.is_enabled() && self.tls.node_mode == TlsMode::Require)
+        is_beyond_loopback(&self.listen.node)
+            && !(self.tls.is_enabled() && self.tls.node_mode == TlsMode::Require)
     }
 
     /// Rejects a listener that would admit anyone on the network, unless the node is declared open.
@@ -197,7 +198,11 @@ impl Config {
         }
         if self.exposes_node_listener() {
             let remedy = "require TLS between nodes";
-            return Err(ConfigError::Unprotected { key: "listen.node", address: self.listen.node.clone(), remedy });
+            return Err(ConfigError::Unprotected {
+                key: "listen.node",
+                address: self.listen.node.clone(),
+                remedy,
+            });
         }
         Ok(())
     }

@@ -50,6 +50,14 @@ impl MetadataSync {
         peers: Peers,
         local: Arc<OnceLock<StorageParts>>,
     ) -> Self {
-        MetadataSync { own_name: own_name.into(), random, meta, view, peers, local, lease_holders: Arc::default() }
+        MetadataSync {
+            own_name: own_name.into(),
+            random,
+            meta,
+            view,
+            peers,
+            local,
+            lease_holders: Arc::default(),
+        }
     }
 }

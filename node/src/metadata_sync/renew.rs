@@ -49,12 +49,16 @@ impl MetadataSync {
         let state = self.meta.state();
         let preferred = self.preferred_nodes(&state);
         let stores = state.current_nodes().filter(|(_, node)| node.roles.storage);
-        let mut replies =
-            FuturesUnordered::from_iter(stores.map(|(id, node)| self.compare_in_turn(node, preferred.contains(&id))));
+        let mut replies = FuturesUnordered::from_iter(
+            stores.map(|(id, node)| self.compare_in_turn(node, preferred.contains(&id))),
+        );
         let mut replicas = BTreeSet::new();
         while let Some(replica) = replies.next().await {
             replicas.extend(replica);
-            if self.view.with_shard_map(|map| map.iter().any(|(_, config)| config.quorum().is_reached(&replicas))) {
+            if self
+                .view
+                .with_shard_map(|map| map.iter().any(|(_, config)| config.quorum().is_reached(&replicas)))
+            {
                 return;
             }
         }

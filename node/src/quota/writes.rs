@@ -100,7 +100,8 @@ impl Tenants {
         let has_joined = self.metadata.borrow().cluster.is_some();
         let Some(lease) = self.lease.as_ref().filter(|_| has_joined) else { return Ok(()) };
         let confirmed = lease.confirm(wait_max).await;
-        confirmed.map_err(|error| Discard::of_request(DiscardReason::Unavailable, format!("unavailable: {error}")))
+        confirmed
+            .map_err(|error| Discard::of_request(DiscardReason::Unavailable, format!("unavailable: {error}")))
     }
 
     /// Fails if the rules are unknown or cannot be applied, because the data must not be stored without them.

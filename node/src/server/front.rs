@@ -114,7 +114,9 @@ impl Front {
         });
         receive.origins = config.ingest.cors_origins.clone().into();
         receive.ha_replica_labels = config.ingest.ha_replica_labels.clone().into();
-        receive.tenants = Arc::new(Tenants::new(view.changes(), quota_options(env, config)).with_lease(view.lease().clone()));
+        receive.tenants = Arc::new(
+            Tenants::new(view.changes(), quota_options(env, config)).with_lease(view.lease().clone()),
+        );
         let head_sampler = Arc::new(HeadSampler::new(view.clone()));
         receive.sampler = Some(head_sampler.clone());
         let fan_out =

@@ -142,7 +142,14 @@ impl Node {
         let detector =
             FailureDetector::new(&config.node.name, founders(&config), view.clone(), peers.clone());
         let unreachable = detector.unreachable();
-        let sync = MetadataSync::new(&config.node.name, env.random.clone(), meta.clone(), view.clone(), peers.clone(), parts.clone());
+        let sync = MetadataSync::new(
+            &config.node.name,
+            env.random.clone(),
+            meta.clone(),
+            view.clone(),
+            peers.clone(),
+            parts.clone(),
+        );
         let gatherer = Gatherer::new(
             &env,
             meta.clone(),

@@ -406,7 +406,8 @@ async fn restricted_view_has_the_declared_metadata_of_its_metrics() {
         encoding::int32::encode(1, &1, &mut counter);
         message.extend([field(1, series), field(3, counter)].concat());
     }
-    let write = server.request(Method::POST, "/api/v1/write", ADMIN_TOKEN).header("content-encoding", "snappy");
+    let write =
+        server.request(Method::POST, "/api/v1/write", ADMIN_TOKEN).header("content-encoding", "snappy");
     let body = snap::raw::Encoder::new().compress_vec(&message).unwrap();
     responds(write.header("content-type", "application/x-protobuf").body(body), "204").await;
 

@@ -73,7 +73,8 @@ impl Cluster {
     async fn start() -> Self {
         let dir = TempDir::new().unwrap();
         std::fs::write(dir.path().join("token"), ADMIN_TOKEN).unwrap();
-        let [meta_address, store_address, front_address] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+        let [meta_address, store_address, front_address] =
+            free_ports().map(|port| format!("127.0.0.1:{port}"));
         let meta_link = Link::to(meta_address.clone()).await;
         let store_link = Link::to(store_address.clone()).await;
         let redirects = BTreeMap::from([
@@ -152,7 +153,10 @@ fn get(node: &Node, path: &str, token: &str) -> RequestBuilder {
 }
 
 fn post(node: &Node, path: &str, body: &Value) -> RequestBuilder {
-    client().post(format!("http://{}{path}", node.addresses().query.unwrap())).bearer_auth(ADMIN_TOKEN).json(body)
+    client()
+        .post(format!("http://{}{path}", node.addresses().query.unwrap()))
+        .bearer_auth(ADMIN_TOKEN)
+        .json(body)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,7 +177,11 @@ async fn front_without_the_meta_group_obeys_each_change_and_keeps_serving() {
     responds(cluster.push("shop", now() - 60 * SECOND), "204").await;
     cluster.assert_stored_without_password().await;
 
-    responds(post(&cluster.meta, "/loki/api/v1/delete?query={app=\"shop\"}&start=1", &Value::Null).body(""), "204").await;
+    responds(
+        post(&cluster.meta, "/loki/api/v1/delete?query={app=\"shop\"}&start=0", &Value::Null).body(""),
+        "204",
+    )
+    .await;
     let refusal = answer(cluster.push("shop", now() - 120 * SECOND)).await;
     assert!(refusal.contains("covers them"), "{refusal}");
 

@@ -75,7 +75,10 @@ impl MetadataEntry {
             "info" => &["", "_info"],
             _ => &[""],
         };
-        main_suffixes.iter().chain(entry.part_suffixes()).any(|suffix| names.contains(&format!("{family}{suffix}")))
+        main_suffixes
+            .iter()
+            .chain(entry.part_suffixes())
+            .any(|suffix| names.contains(&format!("{family}{suffix}")))
     }
 
     fn declared(attributes: &Attributes, help: &str) -> Option<Self> {

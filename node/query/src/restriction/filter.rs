@@ -101,7 +101,8 @@ impl Filter {
         let holds = |condition: &Condition| {
             let attributes = resource.attributes.iter().map(|(key, value)| (key, value_text(value)));
             let verdict = condition.test(attributes).or_else(|| condition.test(labels.iter()));
-            (origin == Origin::Sender || condition.is_positive) && verdict.unwrap_or(condition.permits_absence)
+            (origin == Origin::Sender || condition.is_positive)
+                && verdict.unwrap_or(condition.permits_absence)
         };
         self.policies.iter().all(|selectors| selectors.iter().any(|selector| selector.iter().all(holds)))
     }
@@ -214,7 +215,13 @@ mod tests {
 
     fn remote_written(metric: Metric, labels: Pairs<'_>) -> Series {
         let (resource, scope) = Default::default();
-        Series { id: SeriesId(0), resource, scope, metric: metric.into(), attributes: labels.iter().copied().collect() }
+        Series {
+            id: SeriesId(0),
+            resource,
+            scope,
+            metric: metric.into(),
+            attributes: labels.iter().copied().collect(),
+        }
     }
 
     #[test]

@@ -153,8 +153,12 @@ impl Follower {
         let mut sent = Instant::now();
         while Instant::now() < end {
             if !self.context.is_authorized() {
-                return close(socket, close_code::POLICY, "the credentials have expired, were revoked, or cannot be verified")
-                    .await;
+                return close(
+                    socket,
+                    close_code::POLICY,
+                    "the credentials have expired, were revoked, or cannot be verified",
+                )
+                .await;
             }
             let message = match self.next_message().await {
                 Ok(message) => {

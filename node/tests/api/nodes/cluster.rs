@@ -216,7 +216,8 @@ impl Cluster {
 
     /// Lets the front send writes without a majority, as it does for a moment after it has lost one.
     pub(crate) fn renew_lease_of_front(&self) {
-        let confirmation = oteld::lease::Confirmation { started: tokio::time::Instant::now(), is_registered: true };
+        let confirmation =
+            oteld::lease::Confirmation { started: tokio::time::Instant::now(), is_registered: true };
         self.front.as_ref().unwrap().lease().renew(confirmation);
     }
 
