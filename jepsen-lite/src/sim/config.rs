@@ -84,6 +84,7 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
         },
         rollups: RollupConfig { interval: interval(RollupConfig::default().interval) },
         sampling: SamplingConfig { interval: interval(SamplingConfig::default().interval) },
+        withholds_metadata: shape.has_stale_maps,
         ..Config::default()
     }
 }

@@ -76,6 +76,8 @@ pub(super) struct Shape {
     pub(super) may_shrink_bounds: bool,
     /// Whether each restart switches a node between this release and the simulated next one.
     pub(super) alternates_releases: bool,
+    /// Whether only the meta group spreads the metadata, so that a node's shard map stays stale while it is cut off.
+    pub(super) has_stale_maps: bool,
     /// The shard count of each empty single-node cluster into which a backup is restored. Faults do not affect them.
     pub(super) restore_shards: &'static [u32],
     pub(super) plan: Plan,
@@ -97,9 +99,15 @@ impl Shape {
             work_wait_max: Duration::from_millis(20),
             may_shrink_bounds: true,
             alternates_releases: false,
+            has_stale_maps: false,
             restore_shards: &[],
             plan: plan(),
         }
+    }
+
+    /// Prolongs the second for which a node that is cut off from the meta group can have a stale shard map.
+    pub(super) fn with_stale_maps(self) -> Self {
+        Shape { has_stale_maps: true, ..self }
     }
 
     /// Sets retention to its minimum of one hour. Data expires in whole two-hour time windows, so the cutoff

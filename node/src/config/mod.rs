@@ -61,6 +61,9 @@ pub struct Config {
     /// Makes a debug build support the next feature level, for upgrade tests. Not a configuration key.
     #[serde(skip)]
     pub simulates_next_release: bool,
+    /// Makes the node withhold its metadata from the others, for tests that need stale shard maps. Not a configuration key.
+    #[serde(skip)]
+    pub withholds_metadata: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

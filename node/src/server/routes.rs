@@ -46,7 +46,9 @@ impl Node {
         let grpc_health = health::grpc(&self.env, self.readiness.clone());
         let mut between_nodes =
             grpc_health.clone().add_service(self.meta.service()).add_service(service.into_server());
-        between_nodes = between_nodes.add_service(gatherer.sync.service());
+        if !self.config.withholds_metadata {
+            between_nodes = between_nodes.add_service(gatherer.sync.service());
+        }
         if let Some(front) = front {
             between_nodes =
                 between_nodes.add_service(front.ruler.service()).add_service(front.jobs.service());

@@ -33,7 +33,7 @@ pub(super) fn four() -> Shape {
 /// A cluster of four storage nodes and a single shard, which moves once or twice during each network
 /// partition. With one shard, no other unreachable shard can make a response partial.
 pub(super) fn four_with_one_shard() -> Shape {
-    let shape = Shape { shards: 1, ..Shape::of(Topology::new(4, 3, 2), 3) }.impatient();
+    let shape = Shape { shards: 1, ..Shape::of(Topology::new(4, 3, 2), 3) }.impatient().with_stale_maps();
     Shape { plan: Plan { move_pause_ms: 2_000..5_000, ..shape.plan }, ..shape }
 }
 
@@ -42,7 +42,7 @@ pub(super) fn five() -> Shape {
 }
 
 pub(super) fn five_with_meta() -> Shape {
-    Shape::of(Topology::new(5, 3, 2), 3)
+    Shape::of(Topology::new(5, 3, 2), 3).with_stale_maps()
 }
 
 pub(super) fn with_meta() -> Shape {
@@ -66,7 +66,7 @@ pub(super) fn one_copy_or_three() -> Shape {
 /// A cluster of four storage nodes with no WAL retention, in which shards move only when a node is drained.
 /// Each request has one item and a timeout longer than the drain.
 pub(super) fn four_with_patient_clients() -> Shape {
-    let shape = Shape { shards: 4, ..Shape::of(Topology::new(4, 3, 2), 3) };
+    let shape = Shape { shards: 4, ..Shape::of(Topology::new(4, 3, 2), 3) }.with_stale_maps();
     let wait = Duration::from_secs(20);
     let plan = Plan {
         items_per_second: 120,
@@ -88,7 +88,7 @@ pub(super) fn one() -> Shape {
 
 /// A cluster with replication factor 1, so that a move's old and new replica sets are disjoint.
 pub(super) fn single_copies() -> Shape {
-    Shape::of(Topology::new(3, 3, 2), 1)
+    Shape::of(Topology::new(3, 3, 2), 1).with_stale_maps()
 }
 
 /// A cluster with replication factor 1 and very frequent shard moves, so that a fault at any moment hits
@@ -141,7 +141,7 @@ pub(super) fn tiers() -> Shape {
 
 /// A cluster whose shard count changes shortly after the run starts.
 pub(super) fn changes_its_shards() -> Shape {
-    let shape = with_meta();
+    let shape = with_meta().with_stale_maps();
     Shape { plan: Plan { later_shards: 12, ..shape.plan }, ..shape }
 }
 
