@@ -21,7 +21,7 @@ pub const STACK_TRACE: &[&str] = &["exception.stacktrace", "error.stack", "error
 pub const SPAN_TEXT: &[&str] = &["logfire.msg"];
 /// The name of an event, if the log record lacks that field.
 pub const EVENT_NAME: &[&str] = &["event.name", "name"];
-pub const RPC_STATUS: &[&str] = &["rpc.response.status_code"];
+pub const RPC_STATUS: &[&str] = &["rpc.status_code", "rpc.response.status_code"];
 /// The status of a gRPC call as a number.
 pub const GRPC_STATUS: &[&str] = &["rpc.grpc.status_code", "grpc.status_code"];
 pub const HTTP_STATUS: &[&str] = &["http.response.status_code", "http.status_code"];
@@ -30,6 +30,7 @@ pub const PROXY_STATUS: &[&str] = &["response_flags"];
 
 pub const PEER_NAME: &[&str] = &[
     "peer.service",
+    "server.service.name",
     "service.peer.name",
     "upstream_cluster.name",
     "upstream_cluster",
@@ -40,7 +41,7 @@ pub const PEER_NAME: &[&str] = &[
 ];
 pub const DATABASE: &[&str] = &["db.namespace", "db.name"];
 pub const DATABASE_SYSTEM: &[&str] = &["db.system.name", "db.system"];
-pub const BROKER: &[&str] = &["messaging.system"];
+pub const BROKER: &[&str] = &["messaging.system.name", "messaging.system"];
 pub const PROVIDER: &[&str] = &["gen_ai.provider.name", "gen_ai.system"];
 /// A URL or a socket address, whose host is the peer.
 pub const PEER_LOCATION: &[&str] = &["upstream_address", "url.full", "http.url", "peer.address"];
@@ -148,6 +149,14 @@ pub fn display_text<'a>(line: &'a str, label: impl Fn(&str) -> Option<&'a str>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rpc_status_is_read_under_either_name() {
+        for name in ["rpc.status_code", "rpc.response.status_code"] {
+            let error = ErrorAttributes::read(|key| (key == name).then_some("UNAVAILABLE".into()));
+            assert_eq!(error.status_code, "UNAVAILABLE");
+        }
+    }
 
     #[test]
     fn blank_line_shows_its_exception_or_event_name() {

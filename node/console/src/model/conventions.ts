@@ -10,6 +10,7 @@ export const SPAN_TEXT = ["logfire.msg"];
 export const EVENT_NAME = ["event.name", "name"];
 export const PEER_NAME = [
   "peer.service",
+  "server.service.name",
   "service.peer.name",
   "upstream_cluster.name",
   "upstream_cluster",
@@ -20,7 +21,7 @@ export const PEER_NAME = [
 ];
 export const DATABASE = ["db.namespace", "db.name"];
 export const DATABASE_SYSTEM = ["db.system.name", "db.system"];
-export const BROKER = ["messaging.system"];
+export const BROKER = ["messaging.system.name", "messaging.system"];
 export const PROVIDER = ["gen_ai.provider.name", "gen_ai.system"];
 export const PEER_LOCATION = ["upstream_address", "url.full", "http.url", "peer.address"];
 export const ERROR_WORDS = ["error", "err", "eror", "severe"];

@@ -35,11 +35,12 @@ const IDENTIFYING: [&str; 3] = [SERVICE_NAME, SERVICE_NAMESPACE, SERVICE_INSTANC
 
 /// Fallback attributes for `instance` if `service.instance.id` is missing, most specific first. The pod name
 /// precedes the pod UID because users recognize it and a StatefulSet preserves it.
-const INSTANCE_NAMES: [&str; 9] = [
+const INSTANCE_NAMES: [&str; 10] = [
     "k8s.pod.name",
     "k8s.pod.uid",
     "container.id",
     "container.name",
+    "faas.instance.id",
     "faas.instance",
     "host.name",
     "host.id",
@@ -126,7 +127,7 @@ impl<'a> NameFilter<'a> {
 
 /// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote
 /// write, or an untyped metric scraped by the Collector.
-pub(super) fn is_untyped_prometheus(metric: &Metric) -> bool {
+pub(crate) fn is_untyped_prometheus(metric: &Metric) -> bool {
     let of_type = || metric.metadata.get("prometheus.type").map(value_text);
     metric.kind == MetricKind::Gauge && metric.unit.is_empty() && of_type().as_deref() == Some("unknown")
 }
@@ -389,6 +390,14 @@ mod tests {
         let attributes: Attributes = [("a.b", "2"), ("a_b", "3"), ("a-b", "1")].into_iter().collect();
         let labels = attribute_labels(attributes.iter(), Naming::OpenTelemetry);
         assert_eq!(labels.get("a_b"), "1;2;3");
+    }
+
+    #[test]
+    fn a_function_instance_is_the_instance_under_either_name() {
+        for key in ["faas.instance.id", "faas.instance"] {
+            let attributes = [("host.name", "h"), (key, "lambda-1")].into_iter().collect();
+            assert_eq!(instance(&Resource { attributes, ..Resource::default() }).unwrap(), "lambda-1");
+        }
     }
 
     #[test]
