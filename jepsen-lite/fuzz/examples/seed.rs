@@ -173,6 +173,7 @@ fn leaf_messages_and_blocks(add: AddSeed<'_>) {
         slice: 0,
         slices: 1,
         resolutions: vec![Resolution::Hour],
+        births: Default::default(),
     };
     let reply = query::reply_to(&LeafRequest::Rollups(build), &rows).expect("a valid request");
     let LeafReply::Rollups(blocks) = reply else { unreachable!() };

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use oteld_columnar::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_query::Merge;
 use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant};
+use oteld_query::promql::{BirthSearch, Births};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
 use tokio::time::Instant;
@@ -22,6 +23,9 @@ use super::{DataAccess, splits};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
+use crate::read::execute::run;
+use crate::read::leaf_client::LeafOptions;
+use crate::tenancy::TenantView;
 
 /// The time, in rounds, after which a day is built although it still receives points.
 const UNFLUSHED_ROUNDS: u32 = 60;
@@ -214,8 +218,14 @@ impl RollupWriter {
         let mut total = NewBlocks::default();
         let mut slices = 1;
         for (windows, shard) in self.shards(tenant, day)? {
-            let mut request =
-                BuildRequest { windows, shard, slice: 0, slices, resolutions: resolutions.to_vec() };
+            let mut request = BuildRequest {
+                windows,
+                shard,
+                slice: 0,
+                slices,
+                resolutions: resolutions.to_vec(),
+                births: Births::default(),
+            };
             total.merge(loop {
                 match self.build_shard(tenant, &request).await {
                     Err(QueryError { kind: QueryErrorKind::Limit | QueryErrorKind::Timeout, .. })
@@ -260,7 +270,7 @@ impl RollupWriter {
     async fn build_shard(&self, tenant: &Tenant, request: &BuildRequest) -> Result<NewBlocks, QueryError> {
         let mut total = NewBlocks::default();
         for slice in 0..request.slices {
-            let new = self.data.query(tenant, BuildRequest { slice, ..request.clone() }).await?;
+            let new = self.build_slice(tenant, BuildRequest { slice, ..request.clone() }).await?;
             for &resolution in &request.resolutions {
                 let rows =
                     new.rows(tenant, resolution).skip(oteld_env::mutant("first-rollup-block-skipped").into());
@@ -269,6 +279,22 @@ impl RollupWriter {
             total.merge(new.without_blocks());
         }
         Ok(total)
+    }
+
+    /// Returns the blocks of one slice, with the same first values of counters as a query finds.
+    async fn build_slice(&self, tenant: &Tenant, request: BuildRequest) -> Result<NewBlocks, QueryError> {
+        let mut new = self.data.query(tenant, request.clone()).await?;
+        let mut search = BirthSearch::new(std::mem::take(&mut new.newcomers), None);
+        let view = TenantView::whole(tenant.clone());
+        while let Some(inquiry) = search.request() {
+            search.advance(run(&self.data.read, &view, inquiry, LeafOptions::default()).await?.value);
+        }
+        let births = search.finish();
+        if births.is_empty() {
+            return Ok(new);
+        }
+        drop(new);
+        self.data.query(tenant, BuildRequest { births, ..request }).await
     }
 }
 

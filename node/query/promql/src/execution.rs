@@ -4,7 +4,8 @@
 //! aggregates are discarded. The following rounds cover the hash space in batches: storage nodes aggregate the
 //! unique series of a batch, and return the duplicates as raw samples, which the front merges and aggregates.
 //! A batch limits the number of raw series, so memory is bounded even if every series is a duplicate, as after
-//! a change of the shard count. The first round is also repeated if its [census](super::model::census) requires that.
+//! a change of the shard count. The first round is also repeated if its [census](super::model::census) requires that,
+//! or if further rounds find the births of its [newcomers](super::model::newcomers).
 
 use oteld_columnar::scan::ScanBudget;
 use oteld_query_foundation::{Limits, QueryError};
@@ -15,7 +16,7 @@ use super::merge::{Series, merge};
 use super::plan::Plan;
 use super::push_down::{Batch, PushedDown};
 use super::streaming::{PREFIX_MASK, PartialAggregate};
-use super::{Census, SamplesReply, SamplesRequest, Selector};
+use super::{BirthSearch, Census, SamplesReply, SamplesRequest, Selector};
 
 /// Maximum number of raw series in a batch, and the number of raw samples that a batch aims for.
 const BATCH_SERIES_MAX: usize = 1 << 15;
@@ -35,6 +36,14 @@ pub struct Execution {
     /// The samples of the completed batches.
     samples_read: usize,
     notes: Annotations,
+    suspended: Option<SuspendedRound>,
+}
+
+/// The first round, while it awaits the births of its newcomers.
+struct SuspendedRound {
+    search: BirthSearch,
+    /// `None` if the round must be repeated in any case.
+    replies: Option<Vec<SamplesReply>>,
 }
 
 /// The state of one pushed-down aggregation.
@@ -71,11 +80,15 @@ impl Execution {
             stalled_rounds: 0,
             samples_read: 0,
             notes: Annotations::default(),
+            suspended: None,
         }
     }
 
     /// Returns the request of the next round; `None` if the query needs no samples.
     pub fn request(&self) -> Option<SamplesRequest> {
+        if let Some(suspended) = &self.suspended {
+            return suspended.search.request();
+        }
         let (_, selectors) = self.round();
         (!selectors.is_empty()).then_some(SamplesRequest(selectors))
     }
@@ -101,7 +114,11 @@ impl Execution {
     /// Returns the memory that the query holds between rounds, in bytes.
     pub fn bytes(&self) -> usize {
         let bytes = |state: &Progress| state.aggregator.charged_bytes() + size_of_val(&state.duplicates[..]);
-        self.aggregations.iter().flatten().map(bytes).sum()
+        let suspended = self.suspended.as_ref().map_or(0, |SuspendedRound { search, replies }| {
+            search.bytes() + replies.iter().flatten().map(SamplesReply::bytes).sum::<usize>()
+        });
+        let births: usize = self.plan.selectors.iter().map(|selector| selector.births().bytes()).sum();
+        self.aggregations.iter().flatten().map(bytes).sum::<usize>() + suspended + births
     }
 
     /// Merges the replies to [`Self::request`]. Returns the result, or `None` if another round is needed.
@@ -115,14 +132,12 @@ impl Execution {
     /// matching) or [`oteld_query_foundation::QueryErrorKind::Limit`].
     pub fn advance(
         &mut self,
-        mut replies: Vec<SamplesReply>,
+        replies: Vec<SamplesReply>,
         limits: &Limits,
         budget: &ScanBudget,
     ) -> Result<Option<QueryOutput>, QueryError> {
         budget.reserve(self.bytes())?;
-        if self.draw_conclusions(&mut replies) == Replies::Invalid {
-            return Ok(None);
-        }
+        let Some(mut replies) = self.usable_replies(replies) else { return Ok(None) };
         let (indexes, selectors) = self.round();
         let pushed = indexes
             .iter()
@@ -172,6 +187,35 @@ impl Execution {
         let samples_read =
             self.samples_read + selected.iter().map(|series| sample_count(series)).sum::<usize>();
         Ok(Some(QueryOutput { samples_read, ..evaluator.finish(&self.plan)? }))
+    }
+
+    /// Returns the replies to [`Self::round`], unless the senders that they reveal need another round.
+    fn usable_replies(&mut self, mut replies: Vec<SamplesReply>) -> Option<Vec<SamplesReply>> {
+        let round = match self.suspended.take() {
+            Some(mut round) => {
+                round.search.advance(replies);
+                round
+            }
+            None => {
+                let are_valid = self.draw_conclusions(&mut replies) == Replies::Valid;
+                let newcomers = replies.iter_mut().flat_map(|reply| std::mem::take(&mut reply.newcomers));
+                let horizon_ms = self.plan.selectors.first().and_then(|selector| selector.horizon_ms);
+                let search = BirthSearch::new(newcomers.collect(), horizon_ms);
+                SuspendedRound { search, replies: are_valid.then_some(replies) }
+            }
+        };
+        if !round.search.is_complete() {
+            self.suspended = Some(round);
+            return None;
+        }
+        let births = round.search.finish();
+        if births.is_empty() {
+            return round.replies;
+        }
+        for selector in self.plan.selectors.iter_mut().filter(|selector| selector.is_counter) {
+            selector.conclusions.get_or_insert_default().births = births.clone();
+        }
+        None
     }
 
     /// Evaluates the censuses of the first round, which has all selectors.

@@ -29,7 +29,8 @@ use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
 use super::{
-    Census, LeafSeries, Run, SamplesReply, SamplesRequest, Selector, Windows, describe, samples, target_info,
+    Census, Evidence, LeafSeries, Newcomer, Run, SamplesReply, SamplesRequest, Selector, Windows, describe,
+    samples, target_info,
 };
 
 /// Reads or aggregates the samples of each selector.
@@ -40,17 +41,31 @@ pub fn leaf(
     context: &LeafContext<'_>,
     SamplesRequest(selectors): &SamplesRequest,
 ) -> Result<SamplesReply, QueryError> {
-    selectors.iter().for_each(|selector| context.budget.profile().describe(|| describe::samples(selector)));
     let mut state = ReplyState::default();
     let mut selected = Vec::new();
     let mut aggregates = Vec::new();
+    let mut evidence = Evidence::default();
     for selector in selectors {
+        if let Some(inquiry) = &selector.inquiry {
+            evidence = inquiry.answer(context, selector.horizon_ms.map_or(u64::MAX, nanos_after))?;
+            continue;
+        }
+        context.budget.profile().describe(|| describe::samples(selector));
         let (series, aggregate) = select(context, selector, &mut state)?;
         selected.push(series);
         aggregates.extend(aggregate);
     }
-    let ReplyState { warnings, sources, ended, censuses, .. } = state;
-    Ok(SamplesReply { selected, warnings, sources: sources.labels, aggregates, ended, censuses })
+    let ReplyState { warnings, sources, ended, censuses, newcomers, .. } = state;
+    Ok(SamplesReply {
+        selected,
+        warnings,
+        sources: sources.labels,
+        aggregates,
+        ended,
+        censuses,
+        newcomers,
+        evidence,
+    })
 }
 
 /// The parts of a reply that its selectors share.
@@ -60,6 +75,7 @@ struct ReplyState {
     sources: Sources,
     ended: Vec<(u64, i64)>,
     censuses: Vec<Census>,
+    newcomers: BTreeSet<Newcomer>,
     warnings: BTreeSet<String>,
 }
 
@@ -195,6 +211,7 @@ struct SeriesCollector<'a> {
     sources: &'a mut Sources,
     ended: &'a mut Vec<(u64, i64)>,
     census: Census,
+    newcomers: &'a mut BTreeSet<Newcomer>,
     series: Vec<LeafSeries>,
     aggregation: Option<StreamingAggregation<'a>>,
     /// The number of the aggregation's series that `used` includes.
@@ -268,6 +285,7 @@ impl SeriesCollector<'_> {
             return Ok(());
         }
         self.warn(lane.doubts, labels.derived);
+        self.report(lane.newcomers)?;
         if self.selector.is_counter && samples.is_counter && keeps_decreasing(&lane.context, samples) {
             self.warnings.insert(Doubt::MixedWriters.warning(labels.derived.get(METRIC_NAME)));
         }
@@ -293,6 +311,19 @@ impl SeriesCollector<'_> {
             return Ok(());
         }
         self.census.add(found, labels, self.selector, families.is_one_name(), self.context.budget)
+    }
+
+    /// Adds newcomers to the reply, if their births matter and this round takes a census.
+    #[inline]
+    fn report(&mut self, newcomers: &[Newcomer]) -> Result<(), QueryError> {
+        if self.selector.is_counter && self.selector.conclusions.is_none() {
+            for newcomer in newcomers {
+                if self.newcomers.insert(*newcomer) {
+                    self.context.budget.reserve(Newcomer::BYTES)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Reports the doubts that affect the selector. `derived` has the metric name.
@@ -334,6 +365,7 @@ impl SeriesCollector<'_> {
         }
         let memory = (self.context.budget, &mut scratch);
         let read = history.read(names, raw, is_selected, self.selector, memory)?;
+        self.report(&read.newcomers)?;
         for (derived, mut samples) in read.series {
             if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
                 self.warnings.insert(rollup::APPROXIMATE.to_owned());
@@ -356,7 +388,7 @@ impl SeriesCollector<'_> {
 fn select(
     context: &LeafContext<'_>,
     selector: &Selector,
-    ReplyState { used, sources, ended, censuses, warnings }: &mut ReplyState,
+    ReplyState { used, sources, ended, censuses, newcomers, warnings }: &mut ReplyState,
 ) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
     selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
     let matchers = Matchers::new(&selector.matchers)?;
@@ -383,6 +415,7 @@ fn select(
         sources,
         ended,
         census: Census::default(),
+        newcomers,
         series,
         aggregation,
         aggregated_series: 0,
@@ -538,7 +571,7 @@ impl RawReader<'_, '_, '_> {
         let windows = selected.windows;
         let is_selected =
             |derived: &Labels| matches_part(matcher.matchers, &SeriesLabels { stored, derived });
-        each_lane(&found, range, budget, |lane| {
+        each_lane(&found, range, selected.selector.births(), budget, |lane| {
             let mut scratch = budget.reservation();
             if is_scalar {
                 samples::extract_scalars(lane, &windows, scalars, &mut scratch)?;

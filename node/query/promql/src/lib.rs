@@ -57,6 +57,8 @@ pub use labels::{Labels, MatchOp, Matcher, Matchers};
 pub use metadata::{Catalog, MetadataEntry, merge_catalogs};
 pub use model::census::{Census, Conclusions};
 pub use model::deltas::Totals;
+pub use model::evidence::{Evidence, Inquiry};
+pub use model::newcomers::{BirthSearch, Births, Newcomer};
 pub use model::runs::Run;
 pub use model::writers::Extent;
 pub use model::{concurrent_writers, is_cumulative};
@@ -141,9 +143,46 @@ pub struct Selector {
     /// If set, the margin after the windows ends at this time, inclusive ([`Plan::horizon_ms`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub horizon_ms: Option<i64>,
+    /// If set, storage nodes answer this instead of selecting series.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inquiry: Option<Inquiry>,
 }
 
 impl Selector {
+    /// Creates a selector for the raw samples of some series.
+    pub(crate) fn new(matchers: Vec<Matcher>, windows: Windows) -> Self {
+        Selector {
+            matchers,
+            windows,
+            whole_targets: false,
+            is_for_info: false,
+            ends_old_versions: false,
+            is_counter: false,
+            deferred: Vec::new(),
+            aggregation: None,
+            access: Access::default(),
+            rollups: Vec::new(),
+            tenant_rollups: BTreeMap::new(),
+            totals: None,
+            conclusions: None,
+            horizon_ms: None,
+            inquiry: None,
+        }
+    }
+
+    /// Creates a selector that carries an inquiry. It matches no series, because version 0.2.0 ignores the inquiry.
+    pub(crate) fn of_inquiry(inquiry: Inquiry) -> Self {
+        let unnamed =
+            Matcher { name: labels::METRIC_NAME.to_owned(), op: MatchOp::Equal, value: String::new() };
+        let selector = Selector::new(vec![unnamed], inquiry.windows());
+        Selector { inquiry: Some(inquiry), ..selector }
+    }
+
+    /// Returns the births of newcomers that earlier rounds have found.
+    pub(crate) fn births(&self) -> &Births {
+        self.conclusions.as_ref().map_or(Births::none(), |conclusions| &conclusions.births)
+    }
+
     /// Returns whether the end of a series matters to the query. Range functions ignore it.
     pub(crate) fn sees_ends(&self) -> bool {
         matches!(self.access, Access::Latest | Access::StartTime) || self.is_for_other_readers()
@@ -241,6 +280,12 @@ pub struct SamplesReply {
     /// The census of each selector, in request order. Version 0.1.0 sends none.
     #[serde(default)]
     pub censuses: Vec<Census>,
+    /// The newcomers among the counters of the selectors that take a census.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub newcomers: BTreeSet<Newcomer>,
+    /// The answer to a [`Selector::inquiry`].
+    #[serde(default, skip_serializing_if = "Evidence::is_empty")]
+    pub evidence: Evidence,
 }
 
 impl SamplesReply {
@@ -251,7 +296,11 @@ impl SamplesReply {
             .chain(self.sources.iter().map(Labels::bytes))
             .chain(self.aggregates.iter().map(PartialAggregate::bytes))
             .chain(self.censuses.iter().map(Census::bytes))
-            .chain([size_of_val(&self.ended[..])])
+            .chain([
+                size_of_val(&self.ended[..]),
+                self.newcomers.len() * Newcomer::BYTES,
+                self.evidence.bytes(),
+            ])
             .sum()
     }
 }

@@ -10,6 +10,7 @@ use oteld_query_foundation::{Limits, QueryError};
 use super::ast::{Kind, Node, Range, Shift};
 use super::labels::{Labels, MatchOp, Matcher, Matchers};
 use super::leaf::{event_times, nanos_after};
+use super::model::evidence::ABSENCE_NANOS_MAX;
 use super::model::with_margin;
 use super::{SamplesRequest, Selector, Totals, Windows, planner, syntax};
 
@@ -102,8 +103,11 @@ impl Plan {
         let end_ms = self.selectors.iter().map(|selector| selector.windows.last_ms).max()?;
         let text = format!("{} {text}", self.lookback_ms);
         let slack_ms = self.subquery_steps_ms;
-        let time_unix_nano =
+        let mut time_unix_nano =
             with_margin(&event_times(start_ms.saturating_sub(slack_ms), end_ms.saturating_add(slack_ms)));
+        if self.selectors.iter().any(|selector| selector.is_counter) {
+            time_unix_nano.start = time_unix_nano.start.saturating_sub(ABSENCE_NANOS_MAX);
+        }
         let horizon_unix_nano = self.selectors[0].horizon_ms.map(nanos_after);
         Some(RangeQuery {
             signal: Signal::Metrics,

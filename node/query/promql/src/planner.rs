@@ -290,20 +290,13 @@ impl Planner<'_> {
             name == STREAM_LABEL || (ends_old_versions && name == VERSION_LABEL)
         });
         Ok(self.register(Selector {
-            matchers,
-            windows,
             whole_targets,
-            is_for_info: false,
             ends_old_versions,
             is_counter: self.is_in_counter || access.is_counter(),
             deferred,
-            aggregation: None,
             access,
-            rollups: Vec::new(),
-            tenant_rollups: Default::default(),
             totals: (access == Access::Latest).then(|| Totals::new(&windows, !self.is_in_changes)),
-            conclusions: None,
-            horizon_ms: None,
+            ..Selector::new(matchers, windows)
         }))
     }
 

@@ -9,6 +9,7 @@ use oteld_columnar::scan::{HistogramRun, MemoryReservation, SeriesSamples, Value
 use oteld_query_foundation::QueryError;
 
 use super::labels::{Labels, METRIC_NAME, Matchers};
+use super::merge::insert_marker;
 use super::model::instants::{Instant, Instants, millis};
 use super::model::{Lane, is_delta, is_monotonic};
 use super::native::NativeHistogram;
@@ -223,7 +224,7 @@ pub(crate) fn extract_scalars(
             }
         }
     }
-    Ok(())
+    lane.ends.iter().try_for_each(|end_ms| insert_marker(series, *end_ms, memory))
 }
 
 #[inline(never)]

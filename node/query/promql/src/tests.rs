@@ -230,22 +230,8 @@ async fn selections_equal_the_model() {
             in_range.flat_map(|row| matching(row, &compiled)).map(|found| found.0).collect();
         non_empty += usize::from(!expected.is_empty());
 
-        let request = SamplesRequest(vec![Selector {
-            access: Default::default(),
-            rollups: Vec::new(),
-            tenant_rollups: Default::default(),
-            totals: None,
-            matchers: selectors.remove(0),
-            windows: Windows::whole(start_ms, end_ms),
-            whole_targets: false,
-            is_for_info: false,
-            ends_old_versions: false,
-            conclusions: None,
-            horizon_ms: None,
-            is_counter: false,
-            deferred: Vec::new(),
-            aggregation: None,
-        }]);
+        let request =
+            SamplesRequest(vec![Selector::new(selectors.remove(0), Windows::whole(start_ms, end_ms))]);
         let replies: Vec<SamplesReply> =
             store.on_leaves(&budget, |context| leaf::leaf(context, &request).unwrap());
         let selected =

@@ -22,8 +22,9 @@ use replicas::{Reader, Replicas};
 const MINUTE_MS: i64 = 60_000;
 const DELETION_MATCHER: DeletionMatcher = crate::deletion::match_rows;
 
-const PROMQL: [&str; 9] = [
+const PROMQL: [&str; 10] = [
     "level",
+    "sum by (job) (increase(failures_total[10m]))",
     "sum by (job) (increase(jobs_total[10m]))",
     "max_over_time(level[1h] offset 2h) - level",
     "level offset -30m",
@@ -104,8 +105,12 @@ impl Front<'_> {
     fn promql(&self, plan: Plan) -> QueryOutput {
         let limits = Limits::default();
         let mut execution = Execution::new(plan);
-        let replies = self.reader.run(execution.request().unwrap());
-        execution.advance(replies, &limits, &ScanBudget::unlimited()).unwrap().unwrap()
+        loop {
+            let replies = self.reader.run(execution.request().unwrap());
+            if let Some(output) = execution.advance(replies, &limits, &ScanBudget::unlimited()).unwrap() {
+                return output;
+            }
+        }
     }
 
     fn matrix(&self, plan: Plan) -> Vec<MatrixSeries> {

@@ -119,7 +119,14 @@ pub(crate) fn day() -> Day {
 
 pub(crate) fn build_request() -> BuildRequest {
     let resolutions = vec![Resolution::Hour];
-    BuildRequest { windows: day().windows(), shard: SHARD, slice: 0, slices: 1, resolutions }
+    BuildRequest {
+        windows: day().windows(),
+        shard: SHARD,
+        slice: 0,
+        slices: 1,
+        resolutions,
+        births: Default::default(),
+    }
 }
 
 pub(crate) fn coverage_request() -> CoverageRequest {

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::doubts::{Doubt, shared_name_warning};
 use super::instants::millis;
+use super::newcomers::Births;
 use super::replacements::Presences;
 use super::resets::is_relayed;
 use super::runs::Run;
@@ -157,6 +158,8 @@ pub struct Conclusions {
     ends: BTreeSet<(u64, i64)>,
     /// The services that have a counter without an instance id in several streams.
     behind_gateways: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "Births::is_empty")]
+    pub(crate) births: Births,
 }
 
 impl Conclusions {

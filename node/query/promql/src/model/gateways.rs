@@ -175,7 +175,7 @@ struct Candidate<'a> {
     is_delta: bool,
     /// Whether the streams are cumulative counters.
     is_counter: bool,
-    /// Whether they are cumulative, with common start times.
+    /// Whether they have common start times.
     is_confirmed: bool,
 }
 
@@ -217,8 +217,8 @@ impl<'a> Candidate<'a> {
     fn reports_simultaneously(&self) -> bool {
         // Equal points of two scopes, or of two resources of a receiver, are common. Those of a process are one point.
         let scopes = self.scopes();
-        let may_repeat =
-            scopes.len() == 1 && (self.is_confirmed || !scopes.iter().any(|scope| is_receiver(scope)));
+        let may_repeat = scopes.len() == 1
+            && (self.is_confirmed && self.is_counter || !scopes.iter().any(|scope| is_receiver(scope)));
         let is_simultaneous = |switch: &Switch| {
             switch.to.time_ms - switch.from.time_ms < SIMULTANEOUS_MS && !(may_repeat && switch.is_repeat())
         };

@@ -6,15 +6,19 @@
 //!    [`resets`] of each, and drops the [`deltas`] that a later one repeats. [`instants`] gives the samples their times.
 //! 2. On the front, [`streams`] decides which stored series are one sender, and which one succeeds another. A
 //!    [`census`] does the same for the senders of a service whose labels differ.
+//!    The other series of their writers show when [`newcomers`] began.
 //! 3. The evaluator turns [`deltas`] into running totals.
 //!
 //! A decision about a point depends only on the points within [`MARGIN_NANOS`] of it, and every scan reads that margin
 //! around its range. An instant query therefore has the value of that step of a range query. Only the points of the last
-//! 15 s can be [beyond the horizon](crate::Plan::horizon_ms) of a range query.
+//! 15 s can be [beyond the horizon](crate::Plan::horizon_ms) of a range query. Whether a newcomer is really new
+//! depends on a whole day before it.
 
 pub(crate) mod writers;
 mod neighbours;
 mod resets;
+pub(crate) mod newcomers;
+pub(crate) mod evidence;
 pub(crate) mod runs;
 pub(crate) mod deltas;
 pub(crate) mod instants;
@@ -34,9 +38,11 @@ use oteld_query_foundation::QueryError;
 
 use self::doubts::Doubt;
 use self::instants::millis;
+use self::newcomers::{Births, Newcomer};
 use self::resets::Resets;
 use self::runs::Run;
 use self::writers::{Writer, Writers};
+use crate::translate::is_untyped_prometheus;
 
 /// How far the context of a point reaches in both directions: 7.5 minutes, as for the selection among HA replicas.
 pub(crate) const MARGIN_NANOS: u64 = HA_REACH_NANOS_MAX;
@@ -57,7 +63,7 @@ pub(crate) fn is_delta(kind: MetricKind) -> bool {
     }
 }
 
-/// Returns whether a metric's points count from their start time, which then identifies their writer.
+/// Returns whether a metric's points count from their start time.
 pub fn is_cumulative(kind: MetricKind) -> bool {
     kind != MetricKind::Gauge && !is_delta(kind)
 }
@@ -77,10 +83,14 @@ pub(crate) struct Lane<'a> {
     pub points: SeriesSamples<'a>,
     /// The same points, with those in the margins.
     pub context: SeriesSamples<'a>,
-    /// The writers of `points`, in time order. Empty unless the series is cumulative.
+    /// The writers of `points`, in time order. Empty if their start times identify none.
     pub writers: &'a [Writer],
     /// The sorted times, in Unix milliseconds, at which a counter started from zero before one of `points`.
     pub births: &'a [i64],
+    /// The points whose birth may be much later than their start time.
+    pub newcomers: &'a [Newcomer],
+    /// The sorted times, in Unix milliseconds, at which the level of a writer ends because another one replaced it.
+    pub ends: &'a [i64],
     /// The contradictions that were resolved, each with its time in Unix milliseconds.
     pub doubts: &'a [(i64, Doubt)],
     /// The number of writers in all lanes that a later one may have replaced, or joined.
@@ -103,23 +113,33 @@ impl Lane<'_> {
 pub(crate) fn each_lane(
     found: &SeriesSamples<'_>,
     range: &Range<u64>,
+    known_births: &Births,
     budget: &ScanBudget,
     mut visit: impl FnMut(&Lane<'_>) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
     let kind = found.series.metric.kind;
     let Some(points) = found.within(range) else { return Ok(()) };
-    let lane = Lane { points, context: *found, writers: &[], births: &[], doubts: &[], undecided_writers: 0 };
+    let lane = Lane {
+        points,
+        context: *found,
+        writers: &[],
+        births: &[],
+        newcomers: &[],
+        ends: &[],
+        doubts: &[],
+        undecided_writers: 0,
+    };
     if is_delta(kind) {
         let Some(kept) = deltas::without_repeats(found, budget)? else { return visit(&lane) };
         let context = kept.samples();
         return context.within(range).map_or(Ok(()), |points| visit(&Lane { points, context, ..lane }));
     }
-    if !is_cumulative(kind) {
+    let starts = found.start_times_unix_nano;
+    if kind == MetricKind::Gauge && !may_have_fixed_starts(found) {
         return visit(&lane);
     }
-    let starts = found.start_times_unix_nano;
     if starts.iter().fold(false, |differs, start| differs | (*start != starts[0])) {
-        return each_lane_of_several_writers(found, range, budget, &mut visit);
+        return each_lane_of_several_writers(found, range, known_births, budget, &mut visit);
     }
 
     // Only the first point of a single writer can follow a reset.
@@ -130,14 +150,24 @@ pub(crate) fn each_lane(
         last_ms: millis(found.times_unix_nano[starts.len() - 1]),
     };
     let is_first = times[0] == found.times_unix_nano[0];
-    let Resets { births, doubts } = Resets::find(found, 0..usize::from(is_first));
-    visit(&Lane { writers: &[writer], births: &births, doubts: &doubts, ..lane })
+    let Resets { births, newcomers, doubts } = Resets::find(found, 0..usize::from(is_first), known_births);
+    visit(&Lane { writers: &[writer], births: &births, newcomers: &newcomers, doubts: &doubts, ..lane })
+}
+
+/// Returns false if a gauge has no start times, a later one for each point, or those of a remote-written counter.
+#[inline]
+fn may_have_fixed_starts(gauge: &SeriesSamples<'_>) -> bool {
+    let starts = gauge.start_times_unix_nano;
+    starts.iter().fold(0, |any, start| any | start) != 0
+        && !starts.is_sorted_by(|start, next| start < next)
+        && !is_untyped_prometheus(&gauge.series.metric)
 }
 
 #[inline(never)]
 fn each_lane_of_several_writers(
     found: &SeriesSamples<'_>,
     range: &Range<u64>,
+    known_births: &Births,
     budget: &ScanBudget,
     visit: &mut dyn FnMut(&Lane<'_>) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
@@ -151,13 +181,18 @@ fn each_lane_of_several_writers(
         let context = copy.as_ref().map_or(*found, SamplesCopy::samples);
         let Some(points) = context.within(range) else { continue };
         let first = context.times_unix_nano.partition_point(|time| *time < range.start);
-        let Resets { births, mut doubts } = Resets::find(&context, first..first + points.rows().len());
+        let Resets { births, newcomers, mut doubts } =
+            Resets::find(&context, first..first + points.rows().len(), known_births);
         doubts.extend(&all.doubts);
+        let mut ends = all.ends(found, &rows);
+        ends.retain(|end_ms| *end_ms < millis(range.end));
         visit(&Lane {
             points,
             context,
             writers: &writers,
             births: &births,
+            newcomers: &newcomers,
+            ends: &ends,
             doubts: &doubts,
             undecided_writers: all.undecided,
         })?;
@@ -172,7 +207,7 @@ fn each_lane_of_several_writers(
 pub fn concurrent_writers(found: &SeriesSamples<'_>, budget: &ScanBudget) -> Result<usize, QueryError> {
     let mut count = 0_usize;
     let mut undecided = 0;
-    each_lane(found, &(0..u64::MAX), budget, |lane| {
+    each_lane(found, &(0..u64::MAX), Births::none(), budget, |lane| {
         count += 1;
         undecided = lane.undecided_writers;
         Ok(())

@@ -90,8 +90,8 @@ fn departures(presences: &[Run]) -> impl Iterator<Item = &Run> {
     groups.filter_map(<[Run]>::last)
 }
 
-/// The presences of all instances in one site.
-struct Site {
+/// The presences of all instances in one site, or of all writers of one stream.
+pub(super) struct Site {
     /// Those of new processes, sorted by their first points.
     arrivals: Vec<Run>,
     /// The sorted times of the last points.
@@ -99,7 +99,7 @@ struct Site {
 }
 
 impl Site {
-    fn of<'a>(presences: impl Iterator<Item = &'a Run> + Clone) -> Self {
+    pub(super) fn of<'a>(presences: impl Iterator<Item = &'a Run> + Clone) -> Self {
         let is_new = |run: &Run| run.start_ms.is_none_or(|start_ms| run.first_ms - start_ms < LOOKBACK_MS);
         Site {
             arrivals: presences.clone().copied().filter(is_new).sorted_unstable().collect(),
@@ -109,7 +109,7 @@ impl Site {
 
     /// Returns the first time after a presence at which its successor had reported. In a rolling deployment, that can be any
     /// instance that appeared before it was overdue, and an earlier end would make sums dip.
-    fn end_of(&self, presence: &Run) -> Option<i64> {
+    pub(super) fn end_of(&self, presence: &Run) -> Option<i64> {
         cancellation_point();
         let Run { first_ms, last_ms, interval_ms, .. } = *presence;
         let overdue_ms = presence.overdue_ms()?;

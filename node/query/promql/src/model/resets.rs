@@ -1,8 +1,9 @@
 //! Decides whether a cumulative counter was zero at the start time that a point states.
 //!
-//! SDKs count from their start time. Programs that relay another program's totals, such as the Collector's receivers, send
-//! their own start time with a total that is far older. The values decide: a start time is believed if the amount that it
-//! adds to the increase could have been counted in one interval.
+//! SDKs count from their start time, or from the last export that lacked a [newcomer](super::newcomers). Programs
+//! that relay another program's totals, such as the Collector's receivers, send their own start time with a total that is far
+//! older. The values decide: a start time is believed if the amount that it adds to the increase could have been counted in
+//! one interval.
 
 use std::ops::Range;
 
@@ -12,8 +13,9 @@ use oteld_env::cancellation_point;
 
 use super::doubts::Doubt;
 use super::instants::{known_start, millis};
-use super::is_monotonic;
-use super::neighbours::{Reading, Step, steps_around};
+use super::neighbours::{Reading, Step, steps, steps_around};
+use super::newcomers::{Births, Newcomer};
+use super::{MARGIN_MS, is_monotonic};
 
 /// A first value may be this many times the greatest increase in a later interval: processes are busy while they start.
 const FIRST_VALUE_FACTOR: f64 = 20.0;
@@ -23,6 +25,10 @@ const DISCARDED_FACTOR: f64 = 3.0;
 
 /// Values that rise in this many consecutive steps are a total, even if each has its own start time.
 const RISING_STEPS_MIN: usize = 4;
+
+/// A first point that is this close to its start time, in seconds or in export intervals, is in the first export since then.
+const FIRST_EXPORT_SECONDS: f64 = 1.0;
+const FIRST_EXPORT_INTERVALS: f64 = 1.1;
 
 /// What a stream's metadata says about its totals.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +82,11 @@ pub(super) fn is_relayed(series: &Series) -> bool {
     is_receiver(&series.scope.name) || series.metric.name.starts_with("system.")
 }
 
+/// Returns whether an SDK sends a series of its own process. Its start times are then exact.
+pub(super) fn is_from_sdk(series: &Series) -> bool {
+    Origin::of(series) == Origin::Sdk
+}
+
 /// Returns whether an instrumentation scope is that of a receiver of the Collector, such as `otelcol/nginxreceiver`.
 pub(super) fn is_receiver(scope_name: &str) -> bool {
     scope_name.starts_with("otelcol/") || scope_name.contains("/receiver/")
@@ -86,6 +97,8 @@ pub(super) fn is_receiver(scope_name: &str) -> bool {
 pub(super) struct Resets {
     /// The believed start times, in Unix milliseconds. Each is later than the preceding point.
     pub births: Vec<i64>,
+    /// The points that may have begun later, and whose birth is not among the known ones.
+    pub newcomers: Vec<Newcomer>,
     /// The other start times.
     pub doubts: Vec<(i64, Doubt)>,
 }
@@ -93,17 +106,24 @@ pub(super) struct Resets {
 impl Resets {
     /// Examines the start times of `rows`. The other points of `lane` are their context.
     #[inline]
-    pub(super) fn find(lane: &SeriesSamples<'_>, rows: Range<usize>) -> Self {
+    pub(super) fn find(lane: &SeriesSamples<'_>, rows: Range<usize>, known_births: &Births) -> Self {
         let mut resets = Resets::default();
         if !is_monotonic(lane.series.metric.kind) {
             return resets;
         }
         for (row, birth_ms) in rows.filter_map(|row| Some((row, claimed_birth(lane, row)?))) {
             cancellation_point();
-            match Reading::of(lane, row).map(|point| doubt(lane, point, birth_ms)) {
-                Some(Some(doubt)) => resets.doubts.push((birth_ms, doubt)),
-                Some(None) => resets.births.push(birth_ms),
-                None => {}
+            let Some(point) = Reading::of(lane, row) else { continue };
+            if let Some(newcomer) = newcomer(lane, point, birth_ms) {
+                if let Some(export_ms) = known_births.of(&newcomer) {
+                    resets.births.push(export_ms.max(birth_ms));
+                    continue;
+                }
+                resets.newcomers.push(newcomer);
+            }
+            match doubt(lane, point, birth_ms) {
+                Some(doubt) => resets.doubts.push((birth_ms, doubt)),
+                None => resets.births.push(birth_ms),
             }
         }
         resets
@@ -128,6 +148,24 @@ fn claimed_birth(lane: &SeriesSamples<'_>, row: usize) -> Option<i64> {
     };
     // A start time equal to the point's time means that the start is unknown.
     (birth_ms < time_ms).then_some(birth_ms)
+}
+
+/// Returns the first point of a writer as a newcomer, if the writer may have exported since `birth_ms`.
+fn newcomer(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Newcomer> {
+    let age_seconds = (point.time_ms - birth_ms) as f64 / 1e3;
+    let continues_previous = point
+        .row
+        .checked_sub(1)
+        .is_some_and(|previous| birth_ms - millis(lane.times_unix_nano[previous]) <= 1);
+    if point.count == 0.0 || age_seconds <= FIRST_EXPORT_SECONDS || is_relayed(lane.series) {
+        return None;
+    }
+    let next = steps(lane, point.row..lane.rows().end.min(point.row + 2)).find(|next| !next.changes_start());
+    let is_late = match next.filter(|next| next.to.time_ms - point.time_ms < MARGIN_MS) {
+        Some(next) => age_seconds > FIRST_EXPORT_INTERVALS * next.seconds(),
+        None => !continues_previous,
+    };
+    is_late.then(|| Newcomer::new(lane.series, lane.times_unix_nano[point.row], point.start_unix_nano))
 }
 
 /// Returns the reason not to believe that the counter of `point` was zero at `birth_ms`.
@@ -164,7 +202,7 @@ fn follows_single_point(steps: &[Step], restart: &Step) -> bool {
     let Step { from, to } = restart;
     let is_only_point = match steps.iter().find(|step| step.to.row == from.row) {
         Some(earlier) => earlier.changes_start(),
-        None => from.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < super::MARGIN_MS),
+        None => from.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < MARGIN_MS),
     };
     is_only_point && !(steps.len() >= RISING_STEPS_MIN && steps.iter().all(Step::rises))
 }

@@ -128,7 +128,8 @@ fn find_successors(
                 && series[next.series].labels != series[earlier.series].labels
             {
                 // The counter goes on under other labels, and its beginning has been counted.
-                series[next.series].births.retain(|birth_ms| Some(*birth_ms) != next.run.start_ms);
+                let counted = next.run.start_ms.unwrap_or(next.run.first_ms)..next.run.first_ms;
+                series[next.series].births.retain(|birth_ms| !counted.contains(birth_ms));
             }
         } else if candidates.any(|next| next.succession(earlier) == Succession::Undecided) {
             found.doubt(Doubt::MayHaveEnded, &series[earlier.series]);

@@ -1,15 +1,16 @@
 //! Separates the processes that write one stream at the same time.
 //!
-//! Replicas without an instance id send equal resources, so their cumulative points are stored as one series. Each such
-//! *writer* has its own start time, and covers the time from then until its last point. Writers whose times overlap go to
-//! different *lanes*, and each lane becomes a Prometheus series. A writer that starts after another has ended continues its
-//! lane, so a restart makes no new series.
+//! Replicas without an instance id send equal resources, so their cumulative points and gauges are stored as one series.
+//! Each such *writer* has its own start time, and covers the time from then until its last point. Writers whose times overlap
+//! go to different *lanes*, and each lane becomes a Prometheus series. A writer that starts after another has ended continues
+//! its lane, so a restart makes no new series.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use foldhash::HashMap;
 use itertools::Itertools;
+use oteld_columnar::model::MetricKind;
 use oteld_columnar::scan::SeriesSamples;
 use oteld_env::cancellation_point;
 use serde::{Deserialize, Serialize};
@@ -17,17 +18,19 @@ use serde::{Deserialize, Serialize};
 use super::doubts::Doubt;
 use super::instants::{known_start, millis};
 use super::neighbours::{Reading, Step, steps_around};
-use super::resets::is_relayed;
+use super::replacements::Site;
+use super::resets::{is_from_sdk, is_relayed};
 use super::runs::Run;
-use super::{MARGIN_MS, is_monotonic};
+use super::{MARGIN_MS, MARGIN_NANOS, is_monotonic};
 use crate::translate::has_own_instance;
 
 /// Temporary memory per point for separating a series, if every point has another writer.
-pub(super) const SEPARATION_BYTES: usize = 320;
+pub(super) const SEPARATION_BYTES: usize = 448;
 
 /// A start time that is computed from an uptime varies by up to this much.
 const START_JITTER_NANOS: u64 = 2_000_000_000;
 const SCATTERED_STARTS_MIN: usize = 3;
+const SECOND_NANOS: u64 = 1_000_000_000;
 
 /// The points of a series that have the same start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,11 +118,14 @@ pub(crate) fn assign_lanes(extents: &[Extent]) -> Vec<usize> {
 }
 
 /// The writers of a stored series.
+#[derive(Default)]
 pub(super) struct Writers {
     /// In the order of their first points.
     writers: Vec<Writer>,
     /// The index of each point's writer.
     of_row: Vec<usize>,
+    /// The row of the last point of each replaced writer, and the time at which its level ends, in Unix milliseconds.
+    replaced: BTreeMap<usize, i64>,
     pub doubts: Vec<(i64, Doubt)>,
     /// The number of writers that have not missed a point since another one appeared.
     pub undecided: usize,
@@ -128,11 +134,16 @@ pub(super) struct Writers {
 impl Writers {
     /// A point without a start time belongs to the writer of its neighbour.
     pub(super) fn find(found: &SeriesSamples<'_>) -> Self {
+        // The start time of a gauge can also be that of the interval that it describes.
+        let is_gauge = found.series.metric.kind == MetricKind::Gauge;
+        let repeats = is_gauge.then(|| times_of_repeated_starts(found));
         let stated_start = |row: usize| {
-            Some(found.start_times_unix_nano[row])
-                .filter(|start| (1..=found.times_unix_nano[row]).contains(start))
+            let time = found.times_unix_nano[row];
+            Some(found.start_times_unix_nano[row]).filter(|start| {
+                (1..=time).contains(start) && repeats.as_ref().is_none_or(|repeats| is_near(repeats, time))
+            })
         };
-        let mut all = Writers { writers: Vec::new(), of_row: Vec::new(), doubts: Vec::new(), undecided: 0 };
+        let mut all = Writers::default();
         let mut indexes = HashMap::default();
         // The start time that the previous point states, and that of its writer.
         let mut stated = found.rows().find_map(stated_start).unwrap_or(0);
@@ -143,7 +154,7 @@ impl Writers {
             if let Some(start) = stated_start(row).filter(|start| *start != stated) {
                 stated = start;
                 if continues_previous(found, row) {
-                    all.doubts.push((time_ms, Doubt::VaryingStart));
+                    all.doubts.extend((!is_gauge).then_some((time_ms, Doubt::VaryingStart)));
                 } else {
                     start_unix_nano = start;
                 }
@@ -155,12 +166,40 @@ impl Writers {
             all.writers[index].last_ms = time_ms;
             all.of_row.push(index);
         }
+        let lifetimes = all.lifetimes(found);
+        if !is_monotonic(found.series.metric.kind) {
+            let site = Site::of(lifetimes.iter().map(|lifetime| &lifetime.run));
+            all.replaced =
+                lifetimes.iter().filter_map(|of| Some((of.last_row, site.end_of(&of.run)?))).collect();
+        }
         // An instance id says that there is one writer at a time.
         if !has_own_instance(&found.series.resource) {
-            all.extend_unconfirmed_ends(found);
+            all.extend_unconfirmed_ends(found, &lifetimes);
         }
-        all.doubt_scattered_starts();
+        if !is_gauge {
+            all.doubt_scattered_starts();
+        }
         all
+    }
+
+    fn lifetimes(&self, found: &SeriesSamples<'_>) -> Vec<Lifetime> {
+        let times = found.times_unix_nano;
+        let mut recent_rows = vec![Vec::with_capacity(Run::POINTS); self.writers.len()];
+        for (row, writer) in self.of_row.iter().enumerate().rev() {
+            let is_near = self.writers[*writer].last_ms - millis(times[row]) < MARGIN_MS;
+            if is_near && recent_rows[*writer].len() < Run::POINTS {
+                recent_rows[*writer].insert(0, row);
+            }
+        }
+        let lifetimes = self.writers.iter().zip(recent_rows).map(|(writer, rows)| Lifetime {
+            run: Run {
+                first_ms: writer.first_ms,
+                start_ms: known_start(writer.start_unix_nano, writer.first_ms),
+                ..Run::over(rows.iter().map(|row| millis(times[*row])))
+            },
+            last_row: rows[rows.len() - 1],
+        });
+        lifetimes.collect()
     }
 
     /// Reports writers that have one point each and nearly equal start times. They are probably fewer, whose start times vary.
@@ -178,20 +217,11 @@ impl Writers {
     }
 
     /// Keeps the lane of each writer occupied until it has missed a point. Before that, a new writer may be a second replica.
-    fn extend_unconfirmed_ends(&mut self, found: &SeriesSamples<'_>) {
+    fn extend_unconfirmed_ends(&mut self, found: &SeriesSamples<'_>, lifetimes: &[Lifetime]) {
         let times = found.times_unix_nano;
-        let mut recent_rows = vec![Vec::with_capacity(Run::POINTS); self.writers.len()];
-        for (row, writer) in self.of_row.iter().enumerate().rev() {
-            let is_near = self.writers[*writer].last_ms - millis(times[row]) < MARGIN_MS;
-            if is_near && recent_rows[*writer].len() < Run::POINTS {
-                recent_rows[*writer].insert(0, row);
-            }
-        }
         let is_counter = is_monotonic(found.series.metric.kind);
-        for (index, rows) in recent_rows.into_iter().enumerate() {
-            let last_row = rows[rows.len() - 1];
+        for (index, &Lifetime { run: lifetime, last_row }) in lifetimes.iter().enumerate() {
             let Some(&next) = self.of_row.get(last_row + 1) else { continue };
-            let lifetime = Run::over(rows.iter().map(|row| millis(times[*row])));
             let Some(due_ms) = lifetime.due_ms() else { continue };
             let later = times[last_row..].partition_point(|time| millis(*time) < due_ms) + last_row;
             let has_missed =
@@ -229,6 +259,38 @@ impl Writers {
         }
         lanes
     }
+
+    /// Returns the times at which the replaced writers of a lane end before the lane has another point.
+    pub(super) fn ends(&self, found: &SeriesSamples<'_>, lane_rows: &[usize]) -> Vec<i64> {
+        let ends = lane_rows.iter().enumerate().filter_map(|(index, row)| {
+            let end_ms = *self.replaced.get(row)?;
+            let next_ms = lane_rows.get(index + 1).map(|next| millis(found.times_unix_nano[*next]));
+            next_ms.is_none_or(|next_ms| end_ms < next_ms).then_some(end_ms)
+        });
+        ends.collect()
+    }
+}
+
+/// The time in which a writer reported.
+struct Lifetime {
+    run: Run,
+    last_row: usize,
+}
+
+/// Returns the sorted times of the points that have the start time of an earlier point within the margin.
+fn times_of_repeated_starts(found: &SeriesSamples<'_>) -> Vec<u64> {
+    let mut last_times = HashMap::default();
+    let points = found.times_unix_nano.iter().zip(found.start_times_unix_nano);
+    let repeats = points.filter(|(time, start)| {
+        **start != 0 && last_times.insert(**start, **time).is_some_and(|last| **time - last < MARGIN_NANOS)
+    });
+    repeats.map(|(time, _)| *time).collect()
+}
+
+/// Returns whether one of some sorted times is within the margin of `time_unix_nano`.
+fn is_near(times_unix_nano: &[u64], time_unix_nano: u64) -> bool {
+    let first = times_unix_nano.partition_point(|time| time.saturating_add(MARGIN_NANOS) <= time_unix_nano);
+    times_unix_nano.get(first).is_some_and(|time| time.abs_diff(time_unix_nano) < MARGIN_NANOS)
 }
 
 fn step_to(found: &SeriesSamples<'_>, row: usize) -> Option<Step> {
@@ -244,20 +306,22 @@ fn continues_previous(found: &SeriesSamples<'_>, row: usize) -> bool {
     }
     let has_id = has_own_instance(&found.series.resource);
     let is_relayed = is_relayed(found.series);
+    let is_from_sdk = is_from_sdk(found.series);
+    let is_similar = from.start_unix_nano.abs_diff(to.start_unix_nano) <= START_JITTER_NANOS;
     if !is_monotonic(found.series.metric.kind) {
+        let is_gauge = found.series.metric.kind == MetricKind::Gauge;
+        let is_rounded = [from, to].iter().all(|point| point.start_unix_nano.is_multiple_of(SECOND_NANOS));
         // Two Collectors that scrape one target have its id, and each has its own start time.
-        return has_id && is_relayed;
+        return has_id && is_relayed || is_gauge && is_similar && is_rounded && !is_from_sdk;
     }
     // Unless the stream stands for one process, only similar start times can be those of one counter.
     let has_one_source = has_id || is_relayed;
-    if step.decreases()
-        || !has_one_source && from.start_unix_nano.abs_diff(to.start_unix_nano) > START_JITTER_NANOS
-    {
+    if step.decreases() || !has_one_source && !is_similar {
         return false;
     }
     let steps = steps_around(found, row);
     let is_young = to.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < MARGIN_MS);
-    if !has_one_source && is_young && may_be_new_replicas(&steps) {
+    if !has_one_source && (is_young && may_be_new_replicas(&steps) || is_from_sdk && repeats_starts(&steps)) {
         return false;
     }
     // Replicas with equal load have equal values after each round of exports, and then both advance.
@@ -269,8 +333,12 @@ fn continues_previous(found: &SeriesSamples<'_>, row: usize) -> bool {
 /// Replicas that have just started together have similar start times too, and values in any order. But they export together,
 /// or repeat their start times.
 fn may_be_new_replicas(steps: &[Step]) -> bool {
-    let points = steps.first().map(|step| step.from).into_iter().chain(steps.iter().map(|step| step.to));
     steps.len() + 1 < SCATTERED_STARTS_MIN
         || steps.iter().any(|step| step.to.time_ms - step.from.time_ms <= millis(START_JITTER_NANOS))
-        || !points.map(|point| point.start_unix_nano).all_unique()
+        || repeats_starts(steps)
+}
+
+fn repeats_starts(steps: &[Step]) -> bool {
+    let points = steps.first().map(|step| step.from).into_iter().chain(steps.iter().map(|step| step.to));
+    !points.map(|point| point.start_unix_nano).all_unique()
 }

@@ -22,7 +22,7 @@ use super::super::model::ha_counters::looks_like_counter;
 use super::super::model::instants::millis;
 use super::super::model::{each_lane, with_margin};
 use super::super::samples::{Names, Part, Parts, is_marker};
-use super::super::{LeafSeries, Windows};
+use super::super::{Births, LeafSeries, Newcomer, Windows};
 use super::block::{self, Header};
 use super::coverage::deletion_digest;
 use super::downsample::downsample;
@@ -42,6 +42,9 @@ pub struct BuildRequest {
     pub slice: u32,
     pub slices: u32,
     pub resolutions: Vec<Resolution>,
+    /// The births of the [`NewBlocks::newcomers`] of an earlier reply to this request.
+    #[serde(default, skip_serializing_if = "Births::is_empty")]
+    pub births: Births,
 }
 
 /// The reply to a [`BuildRequest`].
@@ -54,6 +57,9 @@ pub struct NewBlocks {
     /// The digests of the tombstones that the storage nodes applied.
     pub(super) deletions: BTreeSet<u64>,
     series: Vec<SeriesBlocks>,
+    /// If a [`BirthSearch`](crate::BirthSearch) finds births of these, the request must be repeated with them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub newcomers: BTreeSet<Newcomer>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,6 +78,7 @@ impl Merge for NewBlocks {
         self.is_partly_expired |= other.is_partly_expired;
         self.deletions.append(&mut other.deletions);
         self.series.append(&mut other.series);
+        self.newcomers.append(&mut other.newcomers);
     }
 }
 
@@ -100,7 +107,7 @@ impl NewBlocks {
 
     /// Drops the blocks, and keeps the counts.
     pub fn without_blocks(self) -> Self {
-        NewBlocks { series: Vec::new(), ..self }
+        NewBlocks { series: Vec::new(), newcomers: BTreeSet::new(), ..self }
     }
 }
 
@@ -209,7 +216,9 @@ impl Builder<'_> {
         let all = Windows::whole(0, millis(end));
         let mut scratch = self.context.budget.reservation();
         let mut raw = Vec::new();
-        each_lane(&selected, &(start..end), self.context.budget, |lane| {
+        each_lane(&selected, &(start..end), &self.request.births, self.context.budget, |lane| {
+            self.context.budget.reserve(lane.newcomers.len() * Newcomer::BYTES)?;
+            self.reply.newcomers.extend(lane.newcomers);
             raw.push((
                 lane.writers.to_vec(),
                 self.parts.extract_owned(&names, lane, |_| true, &all, &mut scratch)?,

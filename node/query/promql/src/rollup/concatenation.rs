@@ -114,7 +114,7 @@ impl Concatenation {
             slices.last_mut().into_iter().for_each(|before| before.time_ms.end = first.first_ms);
             slices.push(Slice { lane, time_ms: first.first_ms..until_ms, start_ms, birth_ms });
         }
-        // Only cumulative series have writers.
+        // Deltas, and gauges without fixed start times, have no writers.
         slices.extend(writers.is_empty().then(|| Slice::all(until_ms)));
         slices
     }
@@ -141,7 +141,12 @@ impl Slice {
         let known_ms = series.births.last().map_or(after_ms, |birth_ms| after_ms.max(*birth_ms));
         let births = more.births[more.births.partition_point(|birth_ms| *birth_ms < self.start_ms)..].iter();
         let births = births.take_while(|birth_ms| **birth_ms <= last_ms).filter_map(|birth_ms| {
-            if *birth_ms < self.time_ms.start { self.birth_ms } else { Some(*birth_ms) }
+            // That of a newcomer is later than its start.
+            if *birth_ms < self.time_ms.start {
+                self.birth_ms.map(|start_ms| start_ms.max(*birth_ms))
+            } else {
+                Some(*birth_ms)
+            }
         });
         series.births.extend(births.filter(|birth_ms| *birth_ms > known_ms));
 

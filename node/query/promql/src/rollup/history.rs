@@ -16,6 +16,7 @@ use super::super::labels::Labels;
 use super::super::leaf::event_times;
 use super::super::model::doubts::Doubt;
 use super::super::model::instants::millis;
+use super::super::model::newcomers::Newcomer;
 use super::super::model::{each_lane, is_delta};
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_counter};
@@ -34,6 +35,7 @@ pub(crate) struct DerivedSeries {
     pub series: Vec<(Labels, LeafSeries)>,
     /// Those of the raw points. Blocks do not record theirs.
     pub doubts: Vec<(i64, Doubt)>,
+    pub newcomers: Vec<Newcomer>,
 }
 
 /// The blocks of one stored series.
@@ -176,9 +178,11 @@ impl History {
         let blocks = self.readers().map_err(corrupt)?;
         let mut raw_lanes = Vec::new();
         let mut doubts = Vec::new();
+        let mut newcomers = Vec::new();
         if let Some((raw, range)) = raw {
-            each_lane(raw, range, budget, |lane| {
+            each_lane(raw, range, selector.births(), budget, |lane| {
                 doubts.extend(lane.doubts);
+                newcomers.extend(lane.newcomers);
                 let mut parts =
                     Parts::default().extract_owned(names, lane, &is_selected, &selector.windows, memory)?;
                 memory.add(2 * parts.iter().map(|(_, series)| series.heap_bytes()).sum::<usize>())?;
@@ -214,7 +218,11 @@ impl History {
             let is_counter = is_counter(self.series.metric.kind, part);
             Some((labels_of(part)?, LeafSeries { delta, is_counter, ..series }))
         };
-        Ok(DerivedSeries { series: all.finish(&selector.windows).filter_map(labelled).collect(), doubts })
+        Ok(DerivedSeries {
+            series: all.finish(&selector.windows).filter_map(labelled).collect(),
+            doubts,
+            newcomers,
+        })
     }
 
     fn corrupt(&self, error: FormatError) -> ScanError {

@@ -81,7 +81,7 @@ impl Replicas {
         pick(&self.random, &[[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]])
     }
 
-    /// Writes a gauge, a counter, a delta sum, a log record and a span for each minute, to so many replicas. Existing points
+    /// Writes a gauge, two counters, a delta sum, a log record and a span for each minute, to so many replicas. Existing points
     /// may be superseded.
     pub(super) async fn write(
         &mut self,
@@ -189,13 +189,17 @@ fn rows_of(
     });
     let scope = Arc::new(Scope::default());
     let mut points = Vec::new();
-    for (name, kind) in [("level", MetricKind::Gauge), ("jobs", COUNTER), ("events", DELTA)] {
+    for (name, kind) in
+        [("level", MetricKind::Gauge), ("jobs", COUNTER), ("failures", COUNTER), ("events", DELTA)]
+    {
         let (unit, description, metadata, attributes) = Default::default();
         let metric = Arc::new(Metric { name: name.into(), unit, description, kind, metadata });
         let id = series_id(&tenant, &resource, &scope, &metric, &attributes);
         let series =
             Arc::new(Series { id, resource: resource.clone(), scope: scope.clone(), metric, attributes });
-        points.extend(minutes.clone().map(|minute| {
+        // This counter appears long after its start time.
+        let exported = minutes.clone().filter(|minute| name != "failures" || minute % 100 >= 50);
+        points.extend(exported.map(|minute| {
             let point = Point {
                 time_unix_nano: nanos(minute),
                 start_time_unix_nano: nanos(minute - minute % 100) - 1_000_000_000,

@@ -15,7 +15,7 @@ use oteld_query_testing::{pick, transmit};
 use proptest::prelude::*;
 
 use super::super::leaf::leaf;
-use super::super::{Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
+use super::super::{BirthSearch, Births, Data, Execution, LOOKBACK_MS, Plan, QueryOutput, Timeline};
 use super::*;
 
 const MINUTE_MS: i64 = 60_000;
@@ -185,8 +185,15 @@ fn build_day(scan: &dyn Scan, day: Day, resolution: Resolution) -> (Vec<MetricRo
         slice: 0,
         slices: 1,
         resolutions: vec![resolution],
+        births: Births::default(),
     };
-    let new = with_context(scan, |context| build(context, &request)).unwrap();
+    let new = with_context(scan, |context| {
+        let mut search = BirthSearch::new(build(context, &request).unwrap().newcomers, None);
+        while let Some(inquiry) = search.request() {
+            search.advance(vec![leaf(context, &inquiry).unwrap()]);
+        }
+        build(context, &transmit(&BuildRequest { births: search.finish(), ..request })).unwrap()
+    });
     (new.rows(&Tenant::default(), resolution).map(|(row, _)| row).collect(), new.clone())
 }
 
@@ -254,6 +261,36 @@ fn assert_close(found: &QueryOutput, expected: &QueryOutput, tolerance: f64, que
     for ((key, found), expected) in found.iter().zip(expected.values()) {
         let is_close = (found - expected).abs() <= tolerance * expected.abs().max(1e-3);
         assert!(is_close || !is_change(*found, *expected), "{query}: {key}: {found} is not {expected}");
+    }
+}
+
+/// Three replicas without an id report a gauge across midnight. Each begins to export a counter at a time of its own.
+#[test]
+fn rollups_have_the_gauges_and_first_errors_of_replicas() {
+    let tenant = Tenant::default();
+    let gauge = own_series(&tenant, "", ("depth", "", MetricKind::Gauge), [("job", "a")]);
+    let counter = own_series(&tenant, "", ("errors", "", COUNTER), [("job", "a")]);
+    let mut all = Vec::new();
+    for (replica, first_error_minute) in (0..).zip([22 * 60 + 30, 24 * 60, 25 * 60 + 30]) {
+        let start_ms = START_MS + 7000 * replica;
+        for minute in 21 * 60..28 * 60 {
+            let point = |value| point(start_ms + minute * MINUTE_MS + 500, start_ms, PointValue::Int(value));
+            all.push(MetricRow { series: gauge.clone(), point: point(100 + replica) });
+            all.extend(
+                (minute >= first_error_minute)
+                    .then(|| MetricRow { series: counter.clone(), point: point(500) }),
+            );
+        }
+    }
+    let set = rolled_up(Rows::Metrics(all), Resolution::Hour);
+    for (query, expected) in
+        [("sum(depth)", [303.0; 5]), ("sum(increase(errors_total[2h])) or vector(0)", [500.0; 5])]
+    {
+        let raw = plan(query, START_MS + 23 * HOUR_MS, START_MS + 27 * HOUR_MS, HOUR_MS);
+        let of_rollups = [12, 13, 24].map(|windows| with_rollups(raw.clone(), Resolution::Hour, windows));
+        for plan in of_rollups.into_iter().chain([raw]) {
+            assert_eq!(Vec::from_iter(numbers(&execute(&set, plan)).into_values()), expected, "{query}");
+        }
     }
 }
 

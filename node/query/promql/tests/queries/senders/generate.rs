@@ -14,6 +14,9 @@ pub(super) const END: f64 = 1800.0;
 /// The share of events that take at most 1 s. The others take at most 2 s.
 pub(super) const FAST_SHARE: f64 = 0.3;
 
+/// The first and only value of the counter `failures`.
+pub(super) const FAILURES_AT_ONCE: i64 = 500;
+
 const NAMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
 /// What tells the replicas of a service apart.
@@ -240,13 +243,21 @@ impl Scenario {
             && later.any(proves)
     }
 
-    /// Returns the points that have been exported by a time: those of the counter `requests`, the histogram `latency` and
-    /// the gauge `memory`.
-    pub(super) fn streams(&self, until: f64) -> BTreeMap<Source, [Vec<Point>; 3]> {
-        let mut streams = BTreeMap::<Source, [Vec<Point>; 3]>::new();
+    /// Returns the time at which a process first exports the counter `failures`. As in Go, it has the start time of the process.
+    pub(super) fn first_failure(&self, process: &Process) -> Option<f64> {
+        let random = Random::from_seed(self.seed ^ process.start.to_bits());
+        let export = random.in_range(0..process.exports.len() as u64 + 3) as usize;
+        process.exports.get(export).filter(|_| self.style == Style::Cumulative).map(|(time, _)| *time)
+    }
+
+    /// Returns the points that have been exported by a time: those of the counter `requests`, the histogram `latency`, the
+    /// gauge `memory` and the counter `failures`.
+    pub(super) fn streams(&self, until: f64) -> BTreeMap<Source, [Vec<Point>; 4]> {
+        let mut streams = BTreeMap::<Source, [Vec<Point>; 4]>::new();
         let random = &Random::from_seed(!self.seed);
         for process in &self.processes {
             let mut gateway = 0;
+            let first_failure = self.first_failure(process);
             for export in self.exports(random, process) {
                 // Some requests are retried, in another batch and perhaps through another gateway.
                 for attempt in 0..pick(random, &[1, 1, 1, 1, 1, 1, 1, 1, 1, 2]) {
@@ -254,6 +265,9 @@ impl Scenario {
                     if export.time <= until {
                         let all = streams.entry(self.source(process, gateway % 3)).or_default();
                         all.iter_mut().zip(export.points(process)).for_each(|(all, point)| all.push(point));
+                        if first_failure.is_some_and(|time| time <= export.time) {
+                            all[3].push(export.point(PointValue::Int(FAILURES_AT_ONCE)));
+                        }
                     }
                 }
             }
@@ -264,7 +278,7 @@ impl Scenario {
     /// Stores [`Self::streams`].
     pub(super) fn world(&self, until: f64) -> World {
         let mut world = World::default();
-        for (source, [requests, latency, memory]) in self.streams(until) {
+        for (source, [requests, latency, memory, failures]) in self.streams(until) {
             let temporality = if source.is_delta { Temporality::Delta } else { Temporality::Cumulative };
             world.resource = source.resource;
             world.scope = source.scope;
@@ -272,6 +286,7 @@ impl Scenario {
             world.add("requests", source.unit, if source.is_delta { DELTA } else { COUNTER }, &[], requests);
             world.add("latency", source.unit, MetricKind::Histogram { temporality }, &[], latency);
             world.add("memory", source.unit, GAUGE, &[], memory);
+            world.add("failures", source.unit, COUNTER, &[], failures);
         }
         world
     }
@@ -382,6 +397,10 @@ impl Export {
             PointValue::Histogram(histogram.into()),
             PointValue::Double(process.memory),
         ]
-        .map(|value| Point { start_time_unix_nano: self.start_unix_nano, ..World::point(self.time, value) })
+        .map(|value| self.point(value))
+    }
+
+    fn point(&self, value: PointValue) -> Point {
+        Point { start_time_unix_nano: self.start_unix_nano, ..World::point(self.time, value) }
     }
 }

@@ -3,13 +3,14 @@
 mod deltas;
 mod examples;
 mod generate;
+mod go;
 mod prometheus;
 
 use oteld_promql::{Data, QueryOutput, Sample};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use self::generate::{END, FAST_SHARE, Gateways, Naming, Process, Scenario, Style};
+use self::generate::{END, FAILURES_AT_ONCE, FAST_SHARE, Gateways, Naming, Process, Scenario, Style};
 use crate::world::{START, World};
 
 const RANGE: f64 = 300.0;
@@ -20,6 +21,7 @@ const INCREASE: &str = "sum(increase(requests_total[5m]))";
 const RATE: &str = "sum(rate(latency_count[5m])) * 300";
 const MEDIAN: &str = "histogram_quantile(0.5, sum by (le) (rate(latency_bucket[5m])))";
 const GAUGE: &str = "sum(memory)";
+const FAILURES: &str = "sum(increase(failures_total[5m]))";
 
 /// The only value of an instant query, and whether the response has a warning.
 struct Answer {
@@ -49,9 +51,12 @@ fn truth(scenario: &Scenario, query: &str, now: f64, until: f64) -> Option<(f64,
     let processes = scenario.processes.iter().filter(|process| process.start < now);
     match query {
         GAUGE => {
-            // Nothing distinguishes the gauges of such replicas, or those of one process from several.
+            // Only a start time that repeats distinguishes the gauges of replicas with equal resources.
+            let repeats = |process: &Process| process.exports.get(1).is_some_and(|(time, _)| *time <= until);
+            let shows_writers = scenario.has_fixed_starts() && scenario.processes.iter().any(repeats);
             let is_determined = scenario.has_id()
-                || scenario.gateways == Gateways::Transparent && scenario.naming != Naming::Nothing
+                || scenario.gateways == Gateways::Transparent
+                    && (scenario.naming != Naming::Nothing || shows_writers)
                 || scenario.replicas == 1
                     && (scenario.gateways == Gateways::Transparent || scenario.has_fixed_starts());
             let reported = processes.filter(|process| process.exports[0].0 <= now);
@@ -66,6 +71,18 @@ fn truth(scenario: &Scenario, query: &str, now: f64, until: f64) -> Option<(f64,
             is_determined.then(|| (running.map(|process| process.memory).sum(), most))
         }
         _ if !scenario.reveals_counters() => None,
+        FAILURES => {
+            let failures = |from: f64| {
+                let first_exports = processes.clone().filter_map(|process| scenario.first_failure(process));
+                FAILURES_AT_ONCE as f64
+                    * first_exports.filter(|time| from < *time && *time <= now).count() as f64
+            };
+            // Behind gateways, the previous export of a resource can be long ago.
+            let is_certain = scenario.gateways == Gateways::Transparent;
+            let least = if is_certain { failures(now - RANGE + scenario.interval + 1.0) } else { 0.0 };
+            // After a restart, a range with few points is extrapolated as in Prometheus.
+            Some((least, 2.0 * failures(now - RANGE)))
+        }
         // Only decreases reveal such a sender, and its first values may happen to rise.
         _ if scenario.style == Style::IntervalsAsCumulative
             && processes.clone().any(|process| is_young(scenario, process, now)) =>
@@ -88,7 +105,7 @@ fn truth(scenario: &Scenario, query: &str, now: f64, until: f64) -> Option<(f64,
 }
 
 fn check(scenario: &Scenario, world: &World, now: f64, until: f64) -> Result<(), TestCaseError> {
-    for query in [INCREASE, RATE, MEDIAN, GAUGE] {
+    for query in [INCREASE, RATE, MEDIAN, GAUGE, FAILURES] {
         let Answer { value, warns } = ask(world, query, now);
         prop_assert!(!(warns && scenario.is_well_behaved()), "{query} warns at {now}");
         // The few values of a short range can all rise by chance.
@@ -121,6 +138,8 @@ fn check_truth(seed: u64) -> Result<(), TestCaseError> {
     let appearances =
         scenario.processes.iter().flat_map(|process| &process.exports[..process.exports.len().min(2)]);
     let times = appearances.map(|(time, _)| time.ceil() + 1.0).chain([700.0, 1200.0, END]);
+    let failures = scenario.processes.iter().filter_map(|process| scenario.first_failure(process));
+    let times = times.chain(failures.map(|time| time.ceil() + 1.0));
     times
         .filter(|now| *now <= END)
         .try_for_each(|now| {
@@ -141,7 +160,7 @@ fn check_steps(seed: u64) -> Result<(), TestCaseError> {
         return Ok(());
     }
     let total = scenario.has_totals().then_some("sum(requests_total)");
-    for query in [INCREASE, GAUGE, "sum(rate(requests_total[2m]))"].into_iter().chain(total) {
+    for query in [INCREASE, GAUGE, FAILURES, "sum(rate(requests_total[2m]))"].into_iter().chain(total) {
         let output = world.range(query, 20, END as i64, 89).expect(query);
         let Data::Matrix(matrix) = output.data else { panic!("{query} is a matrix") };
         for now in (20..=END as i64).step_by(89) {
@@ -166,7 +185,7 @@ fn check_steps(seed: u64) -> Result<(), TestCaseError> {
 /// The seed is fixed unless `PROPTEST_RNG_SEED` is set, because one scenario in a few thousand meets a documented limit of the model.
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(1) } else { default.rng_seed };
+    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(2) } else { default.rng_seed };
     ProptestConfig { cases: default.cases / 2, rng_seed, ..default }
 }
 

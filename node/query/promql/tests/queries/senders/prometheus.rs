@@ -26,11 +26,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Appends the samples of a scenario in the OpenMetrics format, with its seed as their job.
 fn write_samples(text: &mut String, seed: u64) {
     let mut samples = BTreeMap::<(String, u64), f64>::new();
-    for (source, points) in Scenario::generate(seed).streams(END) {
+    for (source, [requests, latency, memory, _]) in Scenario::generate(seed).streams(END) {
         let id =
             source.resource.iter().find(|(key, _)| *key == "service.instance.id").map_or("", |(_, id)| id);
         let labels = format!("job=\"{seed}\",instance=\"{id}\"");
-        for Point { time_unix_nano, value, .. } in points.into_iter().flatten() {
+        for Point { time_unix_nano, value, .. } in [requests, latency, memory].into_iter().flatten() {
             let mut add =
                 |series: String, value: f64| samples.insert((series, time_unix_nano / 1_000_000), value);
             match value {

@@ -1,0 +1,330 @@
+//! Searches the points of a storage node for evidence of when [newcomers](super::newcomers) began.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
+
+use itertools::Itertools;
+use oteld_columnar::model::tombstone::{Deletion, whole_days};
+use oteld_columnar::model::{Resource, Series, Signal, Window};
+use oteld_columnar::scan::{PointProjection, SelectSeries, SeriesPredicate, SeriesSamples};
+use oteld_env::cancellation_point;
+use oteld_env::objects::coalesce;
+use oteld_query_foundation::leaf::Merge;
+use oteld_query_foundation::{LeafContext, QueryError};
+use serde::{Deserialize, Serialize};
+
+use super::instants::millis;
+use super::newcomers::{Newcomer, metric_hash, resource_hash};
+use super::runs::SIMULTANEOUS_MS;
+use super::{MARGIN_NANOS, is_delta};
+use crate::Windows;
+use crate::series_labels::stream_of;
+use crate::translate::has_own_instance;
+
+/// The points of one export are at most this far apart.
+const EXPORT_NANOS: u64 = SIMULTANEOUS_MS as u64 * 1_000_000;
+
+/// A process creates its instruments within this time. Replicas whose exports happen to coincide rarely started so close.
+const STARTUP_NANOS: u64 = 30_000_000_000;
+
+/// A series that returns within this time is recognized as an old one.
+pub(crate) const ABSENCE_NANOS_MAX: u64 = 24 * 3_600_000_000_000;
+
+/// What an [`Inquiry`] asks about each newcomer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Question {
+    /// When did its writer export before, and did the newcomer take the place of a series of that export?
+    PreviousExport,
+    /// Did its writer send the series before the margin?
+    EarlierPoints,
+}
+
+/// A request for [`Evidence`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Inquiry {
+    pub(super) question: Question,
+    pub(super) newcomers: BTreeSet<Newcomer>,
+}
+
+impl Inquiry {
+    /// Returns `None` if there is nothing to ask.
+    pub(super) fn new(question: Question, newcomers: BTreeSet<Newcomer>) -> Option<Self> {
+        (!newcomers.is_empty()).then_some(Inquiry { question, newcomers })
+    }
+
+    /// Returns the event times that answer the question about a newcomer, in Unix nanoseconds.
+    fn times(&self, newcomer: &Newcomer) -> Range<u64> {
+        let time = newcomer.time_unix_nano;
+        match self.question {
+            Question::PreviousExport => time.saturating_sub(MARGIN_NANOS)..time.saturating_add(EXPORT_NANOS),
+            Question::EarlierPoints => {
+                time.saturating_sub(ABSENCE_NANOS_MAX).max(newcomer.start_unix_nano)..time
+            }
+        }
+    }
+
+    /// Returns a window that has all event times that the inquiry reads.
+    pub(crate) fn windows(&self) -> Windows {
+        let times = self.newcomers.iter().map(|newcomer| self.times(newcomer));
+        let all = times.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or_default();
+        Windows::whole(millis(all.start) - 1, millis(all.end))
+    }
+
+    /// Answers the question from the points before `end_unix_nano`.
+    pub(crate) fn answer(
+        &self,
+        context: &LeafContext<'_>,
+        end_unix_nano: u64,
+    ) -> Result<Evidence, QueryError> {
+        context.budget.reserve(self.newcomers.len() * Newcomer::BYTES)?;
+        let mut evidence = Evidence::default();
+        let by_window =
+            self.newcomers.iter().into_group_map_by(|newcomer| Window::of(newcomer.time_unix_nano));
+        for (_, newcomers) in by_window.into_iter().sorted_unstable_by_key(|(window, _)| *window) {
+            for times in coalesce(newcomers.iter().map(|newcomer| self.times(newcomer)).collect(), 0) {
+                let within = newcomers.iter().filter(|newcomer| times.contains(&self.times(newcomer).start));
+                let search = Search {
+                    context,
+                    time_unix_nano: times.start..times.end.min(end_unix_nano),
+                    newcomers: within.map(|newcomer| **newcomer).collect(),
+                };
+                match self.question {
+                    Question::PreviousExport => search.previous_exports(&mut evidence)?,
+                    Question::EarlierPoints => search.earlier_points(self, &mut evidence)?,
+                }
+            }
+        }
+        Ok(evidence)
+    }
+}
+
+/// The reply to an [`Inquiry`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Evidence {
+    /// The time between the first export of a newcomer and the previous export of its writer.
+    pub(super) intervals_ms: BTreeMap<Newcomer, i64>,
+    /// The newcomers whose total may be older than that export.
+    pub(super) old: BTreeSet<Newcomer>,
+}
+
+impl Evidence {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.intervals_ms.is_empty() && self.old.is_empty()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        (self.intervals_ms.len() + self.old.len()) * Newcomer::BYTES
+    }
+
+    fn add_interval(&mut self, newcomer: Newcomer, interval_ms: i64) {
+        let known_ms = self.intervals_ms.entry(newcomer).or_insert(interval_ms);
+        *known_ms = interval_ms.min(*known_ms);
+    }
+
+    fn decides(&self, newcomer: &Newcomer) -> bool {
+        self.intervals_ms.contains_key(newcomer) || self.old.contains(newcomer)
+    }
+}
+
+impl Merge for Evidence {
+    fn merge(&mut self, mut other: Self) {
+        for (newcomer, interval_ms) in other.intervals_ms {
+            self.add_interval(newcomer, interval_ms);
+        }
+        self.old.append(&mut other.old);
+    }
+}
+
+/// The part of an inquiry that one time range answers.
+struct Search<'a> {
+    context: &'a LeafContext<'a>,
+    time_unix_nano: Range<u64>,
+    /// Sorted.
+    newcomers: Vec<Newcomer>,
+}
+
+impl Search<'_> {
+    fn previous_exports(&self, evidence: &mut Evidence) -> Result<(), QueryError> {
+        // The series of a metric are in one shard, so every replica finds the same among them.
+        let mut instruments = self.instruments();
+        let is_sibling = |series: &Series| {
+            self.of_resource(&series.resource).iter().any(|newcomer| newcomer.metric == metric_hash(series))
+        };
+        self.scan(&is_sibling, &mut |found| {
+            let metric = metric_hash(found.series);
+            let resource = resource_hash(&found.series.resource);
+            let of_metric =
+                instruments.range_mut((resource, metric, 0, 0)..=(resource, metric, u64::MAX, u64::MAX));
+            for (_, instrument) in of_metric {
+                instrument.add(found);
+            }
+            ControlFlow::Continue(())
+        })?;
+        for instrument in instruments.into_values() {
+            instrument.report(evidence);
+        }
+
+        // Any one series of another metric shows an export, so this scan ends early.
+        let open = RefCell::new(BTreeMap::<u64, Vec<Newcomer>>::new());
+        for newcomer in self.newcomers.iter().filter(|newcomer| !evidence.decides(newcomer)) {
+            open.borrow_mut().entry(newcomer.resource).or_default().push(*newcomer);
+        }
+        if open.borrow().is_empty() {
+            return Ok(());
+        }
+        let is_open = |series: &Series| open.borrow().contains_key(&resource_hash(&series.resource));
+        self.scan(&is_open, &mut |found| {
+            let open = &mut *open.borrow_mut();
+            let resource = resource_hash(&found.series.resource);
+            let mut newcomers = open.remove(&resource).unwrap_or_default();
+            newcomers.retain(|newcomer| {
+                let Some(interval_ms) = export_interval_ms(found, newcomer) else { return true };
+                evidence.add_interval(*newcomer, interval_ms);
+                false
+            });
+            open.extend((!newcomers.is_empty()).then_some((resource, newcomers)));
+            if open.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })
+    }
+
+    /// Groups the newcomers by their resource, metric, start time and time.
+    fn instruments(&self) -> BTreeMap<(u64, u64, u64, u64), Instrument> {
+        let mut all = BTreeMap::<_, Instrument>::new();
+        for newcomer in &self.newcomers {
+            let key = (newcomer.resource, newcomer.metric, newcomer.start_unix_nano, newcomer.time_unix_nano);
+            all.entry(key).or_default().newcomers.push(*newcomer);
+        }
+        all
+    }
+
+    fn earlier_points(&self, inquiry: &Inquiry, evidence: &mut Evidence) -> Result<(), QueryError> {
+        let tombstones = self.context.scan.tombstones();
+        for tombstone in tombstones.of_tenant(&self.context.tenant.0, Signal::Metrics) {
+            cancellation_point();
+            let affected =
+                self.newcomers.iter().filter(|newcomer| may_hide_past(&tombstone.deletion, newcomer));
+            evidence.old.extend(affected);
+        }
+        let by_stream = self.newcomers.iter().into_group_map_by(|newcomer| newcomer.stream);
+        self.scan(&|series| by_stream.contains_key(&stream_of(series)), &mut |found| {
+            for newcomer in by_stream.get(&stream_of(found.series)).into_iter().flatten() {
+                let earlier = found.within(&inquiry.times(newcomer));
+                if earlier
+                    .is_some_and(|points| points.start_times_unix_nano.contains(&newcomer.start_unix_nano))
+                {
+                    evidence.old.insert(**newcomer);
+                }
+            }
+            ControlFlow::Continue(())
+        })
+    }
+
+    fn of_resource(&self, resource: &Resource) -> &[Newcomer] {
+        let hash = resource_hash(resource);
+        let rest = &self.newcomers[self.newcomers.partition_point(|newcomer| newcomer.resource < hash)..];
+        &rest[..rest.partition_point(|newcomer| newcomer.resource == hash)]
+    }
+
+    /// Visits the series that have the resource of a newcomer and pass `test`.
+    fn scan(
+        &self,
+        test: &dyn Fn(&Series) -> bool,
+        visit: &mut dyn FnMut(&SeriesSamples<'_>) -> ControlFlow<()>,
+    ) -> Result<(), QueryError> {
+        let LeafContext { scan, budget, .. } = self.context;
+        let scope = self.context.scope(&self.time_unix_nano);
+        let mut select = SearchFilter { search: self, test };
+        Ok(scan.samples(&scope, budget, PointProjection::Count, &mut select, &mut |found| visit(&found))?)
+    }
+}
+
+struct SearchFilter<'a> {
+    search: &'a Search<'a>,
+    test: &'a dyn Fn(&Series) -> bool,
+}
+
+impl SelectSeries for SearchFilter<'_> {
+    fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
+        visit(SeriesPredicate::Resource(&|resource| !self.search.of_resource(resource).is_empty()));
+    }
+
+    fn matches(&mut self, series: &Series) -> bool {
+        (self.test)(series)
+    }
+}
+
+/// The newcomers that one instrument has in one export, and what its other series show.
+#[derive(Default)]
+struct Instrument {
+    /// Not empty.
+    newcomers: Vec<Newcomer>,
+    interval_ms: Option<i64>,
+    /// The last point of the series that this export lacks, in Unix milliseconds.
+    departure_ms: Option<i64>,
+}
+
+impl Instrument {
+    fn add(&mut self, sibling: &SeriesSamples<'_>) {
+        let newcomer = &self.newcomers[0];
+        self.interval_ms = self.interval_ms.into_iter().chain(export_interval_ms(sibling, newcomer)).min();
+        let time = newcomer.time_unix_nano;
+        let last = last_time(sibling, newcomer.start_unix_nano, time.saturating_add(EXPORT_NANOS));
+        self.departure_ms =
+            self.departure_ms.max(last.filter(|last| time.abs_diff(*last) > EXPORT_NANOS).map(millis));
+    }
+
+    /// If a series ends with the previous export, a newcomer may be that series with other attributes or in another shard.
+    fn report(self, evidence: &mut Evidence) {
+        for newcomer in self.newcomers {
+            let export_ms = self.interval_ms.map(|interval_ms| millis(newcomer.time_unix_nano) - interval_ms);
+            if self
+                .departure_ms
+                .is_some_and(|ms| export_ms.is_none_or(|export_ms| ms + SIMULTANEOUS_MS >= export_ms))
+            {
+                evidence.old.insert(newcomer);
+            } else if let Some(interval_ms) = self.interval_ms {
+                evidence.add_interval(newcomer, interval_ms);
+            }
+        }
+    }
+}
+
+/// Returns the time since the previous point of a series, if the series is in the first export of `newcomer`. It is rounded,
+/// so that all series of the writer agree.
+fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<i64> {
+    cancellation_point();
+    let time = newcomer.time_unix_nano;
+    let export = found.within(&(time.saturating_sub(EXPORT_NANOS)..time.saturating_add(EXPORT_NANOS)))?;
+    let has_id = has_own_instance(&found.series.resource);
+    let distances = export.start_times_unix_nano.iter().map(|start| start.abs_diff(newcomer.start_unix_nano));
+    let row = distances.position_min()?;
+    let start = export.start_times_unix_nano[row];
+    let previous = if has_id && is_delta(found.series.metric.kind) {
+        Some(start).filter(|start| time.saturating_sub(*start) < MARGIN_NANOS)?
+    } else if has_id || start.abs_diff(newcomer.start_unix_nano) <= STARTUP_NANOS {
+        last_time(found, start, time.saturating_sub(EXPORT_NANOS))?
+    } else {
+        return None;
+    };
+    let interval_ms = millis(export.times_unix_nano[row].saturating_sub(previous));
+    Some((interval_ms + SIMULTANEOUS_MS / 2) / SIMULTANEOUS_MS * SIMULTANEOUS_MS).filter(|ms| *ms > 0)
+}
+
+/// Returns the time of a writer's last point within the margin before `end_unix_nano`.
+fn last_time(found: &SeriesSamples<'_>, start_unix_nano: u64, end_unix_nano: u64) -> Option<u64> {
+    let points = found.within(&(end_unix_nano.saturating_sub(MARGIN_NANOS - EXPORT_NANOS)..end_unix_nano))?;
+    let row = points.start_times_unix_nano.iter().rposition(|start| *start == start_unix_nano)?;
+    Some(points.times_unix_nano[row])
+}
+
+/// Returns whether a deletion may have removed the points just before a newcomer.
+fn may_hide_past(deletion: &Deletion, newcomer: &Newcomer) -> bool {
+    let time = newcomer.time_unix_nano;
+    let end = match deletion.keep_seconds {
+        // A retention rule deletes up to a midnight that moves.
+        Some(_) => whole_days(&(0..time)).end,
+        None => deletion.extent().end,
+    };
+    deletion.extent().start < time && time.saturating_sub(MARGIN_NANOS) < end
+}

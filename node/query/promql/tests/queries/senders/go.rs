@@ -1,0 +1,173 @@
+//! Exact answers for SDKs that send no instance id, and give each series the start time of its instrument, as that of Go does.
+
+use std::ops::RangeInclusive;
+
+use oteld_columnar::model::{Histogram, MetricKind, Point, PointValue, Temporality};
+
+use crate::world::{COUNTER, GAUGE, World};
+
+/// The start of a process that has been running for hours, in seconds.
+const STARTED: f64 = -10_800.25;
+const FAILURES: &str = "sum(increase(payments_total{status='failed'}[5m]))";
+
+fn service() -> World {
+    let mut world = World::default();
+    world.resource = vec![("service.name", "shop"), ("telemetry.sdk.language", "go")];
+    world
+}
+
+/// Returns the points that a process exports in some minutes.
+fn exports(start: f64, minutes: RangeInclusive<i64>, value: impl Fn(i64) -> i64) -> Vec<Point> {
+    let start_time_unix_nano = World::point(start, PointValue::None).time_unix_nano;
+    let export = |minute: i64| {
+        let seconds = start.rem_euclid(60.0) - 60.0 + 60.0 * minute as f64;
+        Point { start_time_unix_nano, ..World::point(seconds, PointValue::Int(value(minute))) }
+    };
+    minutes.map(export).collect()
+}
+
+fn add_payments(world: &mut World, status: &str, points: Vec<Point>) {
+    world.add("payments", "", COUNTER, &[("status", status)], points);
+}
+
+fn add_goroutines(world: &mut World, minutes: RangeInclusive<i64>) {
+    world.add("goroutines", "", GAUGE, &[], exports(STARTED + 0.002, minutes, |_| 9));
+}
+
+/// Returns the greatest result of [`FAILURES`] in the first 40 minutes.
+fn most_failures(world: &World) -> String {
+    world.query(&format!("max_over_time(({FAILURES} or vector(0))[40m:30s])"), 2400.0)
+}
+
+#[test]
+fn the_first_errors_count_if_an_earlier_export_lacked_them() {
+    for (has_sibling, count) in [(true, 500), (false, 500), (false, 1), (true, 5_000_000_000)] {
+        let mut world = service();
+        add_payments(&mut world, "failed", exports(STARTED, 10..=20, |_| count));
+        if has_sibling {
+            add_payments(&mut world, "ok", exports(STARTED, 0..=20, |minute| 18_000 + 100 * minute));
+        } else {
+            add_goroutines(&mut world, 0..=20);
+        }
+        assert_eq!(
+            world.query_range(FAILURES, 540, 900, 120),
+            format!("{{}} {count}@660 {count}@780 0@900"),
+            "{has_sibling}"
+        );
+        assert_eq!(world.query(FAILURES, 600.0), format!("{{}} {count}"));
+        assert!(world.instant(FAILURES, 700.0).unwrap().warnings.is_empty());
+    }
+}
+
+#[test]
+fn the_first_observations_of_a_histogram_count() {
+    let mut world = service();
+    add_goroutines(&mut world, 0..=10);
+    let histogram =
+        Histogram { count: 7, bucket_counts: vec![3, 4], explicit_bounds: vec![1.0], ..Histogram::default() };
+    let first = Point {
+        value: PointValue::Histogram(histogram.into()),
+        ..exports(STARTED, 10..=10, |_| 0).remove(0)
+    };
+    world.add(
+        "latency",
+        "",
+        MetricKind::Histogram { temporality: Temporality::Cumulative },
+        &[],
+        vec![first],
+    );
+    assert_eq!(
+        world.query("sum by (le) (increase(latency_bucket[5m]))", 610.0),
+        "{le=\"+Inf\"} 7\n{le=\"1\"} 3"
+    );
+}
+
+#[test]
+fn the_first_errors_of_each_replica_count() {
+    let mut world = service();
+    let starts = [STARTED, STARTED + 0.7];
+    let failed =
+        starts.into_iter().zip([10, 12]).flat_map(|(start, first)| exports(start, first..=20, |_| 4));
+    add_payments(&mut world, "failed", failed.collect());
+    add_payments(
+        &mut world,
+        "ok",
+        starts.iter().flat_map(|start| exports(*start, 0..=20, |minute| minute)).collect(),
+    );
+    assert_eq!(world.query(FAILURES, 780.0), "{} 8");
+}
+
+#[test]
+fn an_old_total_is_no_increase() {
+    // The store begins to receive the points of a running process.
+    let mut connected = service();
+    add_payments(&mut connected, "failed", exports(STARTED, 10..=30, |_| 500));
+    add_goroutines(&mut connected, 10..=30);
+
+    // One replica is cut off for a while.
+    let mut outage = service();
+    let with_gap = |value| [0..=5, 20..=30].map(|minutes| exports(STARTED, minutes, |_| value)).concat();
+    add_payments(&mut outage, "failed", with_gap(500));
+    add_payments(&mut outage, "ok", [with_gap(7), exports(STARTED - 620.0, 0..=30, |_| 7)].concat());
+
+    // A callback omits the series for a while.
+    let mut absent = service();
+    add_payments(&mut absent, "failed", with_gap(500));
+    add_goroutines(&mut absent, 0..=30);
+
+    // A Collector begins to rename an attribute value.
+    let mut renamed = service();
+    add_payments(&mut renamed, "error", exports(STARTED, 0..=9, |_| 500));
+    add_payments(&mut renamed, "failed", exports(STARTED, 10..=30, |_| 500));
+    add_goroutines(&mut renamed, 0..=30);
+
+    // The series moves to another shard.
+    let mut moved = service();
+    add_payments(&mut moved, "failed", exports(STARTED, 0..=9, |_| 500));
+    add_payments(&mut moved, "failed", exports(STARTED, 10..=30, |_| 500));
+    add_goroutines(&mut moved, 0..=30);
+
+    for (index, world) in [connected, outage, absent, renamed, moved].iter().enumerate() {
+        assert_eq!(most_failures(world), "{} 0", "case {index}");
+        for seconds in [720.0, 1380.0] {
+            assert_eq!(world.query(&format!("{FAILURES} or vector(0)"), seconds), "{} 0", "case {index}");
+        }
+    }
+}
+
+#[test]
+fn the_gauges_of_replicas_add_up() {
+    let mut world = service();
+    let replicas = [(STARTED, 900), (STARTED + 0.5, 1), (STARTED + 7.0, 1)];
+    let points = replicas.into_iter().flat_map(|(start, depth)| exports(start, 0..=20, move |_| depth));
+    world.add("queue_depth", "", GAUGE, &[], points.collect());
+    let extremes = "min_over_time(sum(queue_depth)[15m:5s]) + max_over_time(sum(queue_depth)[15m:5s])";
+    assert_eq!(world.query(extremes, 1100.0), "{} 1804");
+    assert!(world.instant("sum(queue_depth)", 600.0).unwrap().warnings.is_empty());
+}
+
+#[test]
+fn the_gauge_of_a_replaced_replica_ends() {
+    let mut world = service();
+    // The new process reports before the old one stops.
+    let points = [exports(STARTED, 0..=10, |_| 48), exports(490.0, 10..=20, |_| 57)];
+    world.add("memory", "", GAUGE, &[], points.concat());
+    assert_eq!(
+        world.query_range("sum(memory)", 500, 800, 60),
+        "{} 48@500 105@560 57@620 57@680 57@740 57@800"
+    );
+}
+
+#[test]
+fn a_gauge_whose_start_time_moves_is_one_series() {
+    for lag_seconds in [0.0, 10.0, 60.0] {
+        let point = |index: i32| {
+            let seconds = f64::from(10 * index);
+            let start_time_unix_nano = World::point(seconds - lag_seconds, PointValue::None).time_unix_nano;
+            Point { start_time_unix_nano, ..World::point(seconds, PointValue::Int(5)) }
+        };
+        let mut world = service();
+        world.add("load", "", GAUGE, &[], (0..30).map(point).collect());
+        assert_eq!(world.query("sum(load)", 290.0), "{} 5", "{lag_seconds}");
+    }
+}
