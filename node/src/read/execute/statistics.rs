@@ -18,7 +18,7 @@ pub(crate) async fn compute(
     request: ComputeRequest,
 ) -> Result<QueryOutcome<Aggregates>, QueryError> {
     let mut outcome = run_merged(state, tenant, request.clone()).await?;
-    let mut pending = Vec::from_iter(outcome.value.has_consumers().then_some(request));
+    let mut pending = Vec::from_iter(outcome.value.has_messages().then_some(request));
     while let Some(mut compute) = pending.pop() {
         let links = run_merged(state, tenant, LinksRequest(compute.clone())).await?;
         // Only a single minute with too many links is estimated.

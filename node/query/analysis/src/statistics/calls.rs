@@ -2,7 +2,7 @@
 
 use super::super::peers::PeerKind;
 use super::super::trace::{KIND_CONSUMER, KIND_PRODUCER, KIND_SERVER, TimedSpan, Trace};
-use super::{Key, Measure, reach};
+use super::{Key, Measure, awaits, reach};
 
 /// The client of a call that a server span without a parent received.
 pub const EXTERNAL_CLIENT: &str = "user";
@@ -94,11 +94,26 @@ pub(super) fn incoming(trace: &Trace, index: usize) -> Option<(NumberedEdge, Cal
             )
         }
         None if span.parent_id == [0; 8] && span.kind == KIND_SERVER => (Connection::FromUser, 0),
-        None if span.kind == KIND_CONSUMER => (Connection::FromBroker, trace.peer(index)?.id.number),
+        // Whether a scan has a parent beyond the reach depends on its range.
+        _ if span.kind == KIND_CONSUMER => (Connection::FromBroker, trace.peer(index)?.id.number),
         _ => return None,
     };
     let edge = NumberedEdge { connection, client, server: span.operation.service_number };
-    Some((edge, Call::between(parent, span)))
+    Some((edge, Call::between(parent.filter(|_| connection != Connection::FromBroker), span)))
+}
+
+/// Returns the call from the parent that a consumer has [awaited](awaits), and the start of that parent.
+pub(super) fn awaited(trace: &Trace, index: usize) -> Option<(NumberedEdge, Call, u64)> {
+    let span = trace.spans.get(index).filter(|span| span.kind == KIND_CONSUMER)?;
+    let parent = &trace.spans[trace.parents[index]?];
+    let edge = NumberedEdge {
+        connection: Connection::Message,
+        client: parent.operation.service_number,
+        server: span.operation.service_number,
+    };
+    (parent.operation.service_hash != span.operation.service_hash
+        && awaits(span.start..span.end, parent.start))
+    .then(|| (edge, Call::between(Some(parent), span), parent.start))
 }
 
 /// Returns the call that a span made to a peer. The span stands for both ends.

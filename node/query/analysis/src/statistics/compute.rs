@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
 use super::super::trace::{Operations, Trace, TraceSelection, scan_traces};
-use super::calls::{Connection, EXTERNAL_CLIENT, NumberedEdge, incoming, outgoing};
+use super::calls::{Call, Connection, EXTERNAL_CLIENT, NumberedEdge, awaited, incoming, outgoing};
 use super::distribution::ExampleSpan;
 use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
 
@@ -91,8 +91,20 @@ impl SpanCollector<'_> {
         self.bytes += distribution.memory_bytes() - before.unwrap_or(0);
     }
 
+    #[inline]
+    fn record_call(&mut self, edge: NumberedEdge, call: Call, minute: Minute) {
+        for (measure, nanos) in call.measures() {
+            self.record(Subject::Call { measure, edge }, minute, nanos, call.weight, None);
+        }
+    }
+
     fn add(&mut self, trace: &Trace, minute_of: impl Fn(u64) -> Option<Minute>) -> Result<(), ScanError> {
         for (index, span) in trace.spans.iter().enumerate() {
+            if let Some((edge, call, sent)) = awaited(trace, index)
+                && let Some(minute) = minute_of(sent)
+            {
+                self.record_call(edge, call, minute);
+            }
             let Some(minute) = minute_of(span.start) else { continue };
             let kind = span.kind;
             let status = span.status;
@@ -108,9 +120,7 @@ impl SpanCollector<'_> {
                 self.record(subject(Measure::InternalRoots), minute, span.duration(), span.weight, example);
             }
             for (edge, call) in incoming(trace, index).into_iter().chain(outgoing(trace, index)) {
-                for (measure, nanos) in call.measures() {
-                    self.record(Subject::Call { measure, edge }, minute, nanos, call.weight, None);
-                }
+                self.record_call(edge, call, minute);
             }
         }
 

@@ -144,7 +144,12 @@ fn scan_source(
             let hash =
                 xxh3_64([time, duration.unwrap_or(0), identities[row]].map(u64::to_le_bytes).as_flattened());
             let affected = duration.map_or(time..time.saturating_add(1), |nanos| reach(time, nanos));
-            for minute in (Minute::of(affected.start).0..=Minute::of(affected.end - 1).0).map(Minute) {
+            // A consumer that has waited beyond its reach receives a message at its end.
+            let end = time.saturating_add(duration.unwrap_or(0));
+            let last = (end >= affected.end).then(|| reach(end.saturating_sub(Minute::NANOS), Minute::NANOS));
+            let ranges = [Some(affected), last].into_iter().flatten();
+            for minute in ranges.flat_map(|of| Minute::of(of.start).0..=Minute::of(of.end - 1).0).map(Minute)
+            {
                 let (has_rows, own_hash) = if minute == own { (true, hash) } else { (false, 0) };
                 minutes.entry(minute).or_default().merge(Fingerprint { hash, has_rows, own_hash });
             }

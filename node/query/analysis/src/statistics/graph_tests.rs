@@ -68,12 +68,19 @@ fn request() -> ComputeRequest {
 
 /// Runs the rounds of a front.
 fn compute(leaves: &[&dyn Scan]) -> Aggregates {
+    compute_minutes(leaves, request().minutes)
+}
+
+fn compute_minutes(leaves: &[&dyn Scan], minutes: BTreeSet<Minute>) -> Aggregates {
+    let request = || ComputeRequest { minutes: minutes.clone(), ..request() };
     let mut aggregates =
         Merge::merge_all(leaves.iter().map(|leaf| run(*leaf, compute::leaf, request())).collect());
     let links = Links::merge_all(
         leaves.iter().map(|leaf| run(*leaf, links::links, LinksRequest(request()))).collect(),
     );
-    assert!(links.is_empty() || Aggregates::has_consumers(&aggregates));
+    if !aggregates.has_messages() {
+        return aggregates;
+    }
     for leaf in leaves {
         aggregates.merge(run(
             *leaf,
@@ -160,6 +167,37 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
         });
         let store = TestStore::new(&Random::from_seed(seed), parts).await;
         assert_eq!(edges(&compute(&[&store.store.pin()])), expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_consumer_that_waited_has_one_call_in_the_minute_of_the_message() {
+    let kafka = [("messaging.system.name", "kafka")];
+    for waited_seconds in [90, 3 * 3600] {
+        let waiting = |mut row: SpanRow| {
+            row.span.start_time_unix_nano = START + 100 * SECOND_NANOS - waited_seconds * SECOND_NANOS;
+            row.span.end_time_unix_nano = START + 101 * SECOND_NANOS;
+            row
+        };
+        let mut ended = waiting(linked(span("ended", KIND_CONSUMER, (4, 1, 0), &[]), [(1, 100)]));
+        ended.span.end_time_unix_nano = START + 90 * SECOND_NANOS;
+        let rows = in_memory([Rows::Traces(vec![
+            span("shop", KIND_PRODUCER, (1, 100, 0), &kafka),
+            span("shop", KIND_CLIENT, (1, 99, 0), &[("server.service.name", "bank")]),
+            waiting(span("mail", KIND_CONSUMER, (1, 2, 100), &[])),
+            waiting(linked(span("billing", KIND_CONSUMER, (3, 1, 0), &[]), [(1, 100)])),
+            ended,
+        ])]);
+        let expected = [
+            "shop>bank virtual_node/server 1 0",
+            "shop>billing messaging_system/ 1 0",
+            "shop>kafka messaging_system/server 1 0",
+            "shop>mail messaging_system/ 1 0",
+        ];
+        assert_eq!(edges(&compute(&[&rows])), expected);
+        let sent = Minute::of(START + 100 * SECOND_NANOS);
+        assert_eq!(edges(&compute_minutes(&[&rows], [sent].into())), expected);
+        assert!(edges(&compute_minutes(&[&rows], &request().minutes - &[sent].into())).is_empty());
     }
 }
 

@@ -21,7 +21,7 @@ use super::super::failure::has_failed;
 use super::super::trace::{BARE_SPANS, KIND_CONSUMER};
 use super::calls::{Call, Connection};
 use super::compute::{ComputeRequest, with_parents};
-use super::{Aggregates, Measure, Minute, reach};
+use super::{Aggregates, Measure, Minute, SKEW_NANOS, awaits, reach};
 
 /// The maximum number of links in a reply. If there are more, it has a weighted sample of them.
 pub(super) const LINKS_MAX: usize = 1 << 15;
@@ -114,9 +114,10 @@ impl Merge for Links {
 }
 
 impl Aggregates {
-    /// Returns whether any consumer spans are counted. Otherwise, their minutes need no [`LinksRequest`].
-    pub fn has_consumers(&self) -> bool {
-        self.0.keys().any(|key| key.measure == Measure::Spans && key.labels[2] == "SPAN_KIND_CONSUMER")
+    /// Returns whether any producer or consumer spans are counted. Otherwise, their minutes need no [`LinksRequest`].
+    pub fn has_messages(&self) -> bool {
+        let kinds = ["SPAN_KIND_PRODUCER", "SPAN_KIND_CONSUMER"];
+        self.0.keys().any(|key| key.measure == Measure::Spans && kinds.contains(&&*key.labels[2]))
     }
 }
 
@@ -129,7 +130,7 @@ pub fn links(context: &LeafContext<'_>, LinksRequest(request): &LinksRequest) ->
     let mut links = Links::default();
     let mut memory = context.budget.reservation();
     for time in request.ranges() {
-        let scope = context.scope(&time);
+        let scope = context.scope(&(time.start.saturating_sub(SKEW_NANOS)..time.end));
         let scan = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True) };
         vectorized::scan(context, &scan, &mut |mut batch| {
             batch.retain(&Vec::from_iter(batch.kinds()?.into_iter().map(|kind| kind == KIND_CONSUMER)));
@@ -137,11 +138,15 @@ pub fn links(context: &LeafContext<'_>, LinksRequest(request): &LinksRequest) ->
                 .retain(&batch.field(Field::LinkCount)?.map(|count| matches!(count, Some(Scalar::Int(1..)))));
             for row @ SpanRow { stream, span } in &spans(&batch, &projection)? {
                 let start = span.start_time_unix_nano;
-                let is_counted = |link: &&SpanLink| {
-                    // The call from the parent is already an edge.
-                    (link.trace_id, link.span_id) != (span.trace_id, span.parent_span_id)
-                        && request.minute_of(&time, start).is_some()
-                };
+                // The calls of a consumer can belong to any minute in which it waited. The first scan of one collects them.
+                let last = Minute::of(span.last_time_unix_nano().saturating_add(SKEW_NANOS));
+                let first = request.minutes.range(Minute::of(start)..=last).next();
+                if !first.is_some_and(|minute| time.contains(&minute.start_unix_nano())) {
+                    continue;
+                }
+                // The call from the parent is already an edge.
+                let is_counted =
+                    |link: &&SpanLink| (link.trace_id, link.span_id) != (span.trace_id, span.parent_span_id);
                 for link in span.links.iter().filter(is_counted) {
                     let link = Link {
                         target: (link.trace_id, link.span_id),
@@ -173,17 +178,35 @@ pub struct LinkedCallsRequest {
     pub links: Links,
 }
 
-/// Returns the links to `producer` that count as calls, with the services of their consumers. Several spans of a service
+/// A link that counts as a call.
+struct Delivery<'a> {
+    consumer: &'a str,
+    minute: Minute,
+    link: &'a Link,
+}
+
+/// Returns the calls along the `links` to `producer`, each given with the service of its consumer. Several spans of a service
 /// can link to one message, so each minute keeps one: a failed one if there is any, and then the longest.
-fn deliveries<'a>(producer: &SpanRow, mut links: Vec<(&'a str, &'a Link)>) -> Vec<(&'a str, &'a Link)> {
-    let times = reach(producer.span.start_time_unix_nano, duration_nanos(producer));
-    links.retain(|(consumer, link)| {
-        *consumer != service_name(&producer.stream.resource) && times.contains(&link.start)
+fn deliveries<'a>(producer: &SpanRow, links: Vec<(&'a str, &'a Link)>) -> Vec<Delivery<'a>> {
+    let sent = producer.span.start_time_unix_nano;
+    let times = reach(sent, duration_nanos(producer));
+    let mut all = Vec::new();
+    for (consumer, link) in links {
+        let has_waited = awaits(link.start..link.start.saturating_add(link.nanos), sent);
+        if consumer != service_name(&producer.stream.resource) && (has_waited || times.contains(&link.start))
+        {
+            all.push(Delivery {
+                consumer,
+                minute: Minute::of(if has_waited { sent } else { link.start }),
+                link,
+            });
+        }
+    }
+    all.sort_by_key(|of| {
+        (of.consumer, of.minute, Reverse((of.link.has_failed, of.link.nanos, of.link.weight)))
     });
-    let delivery = |(consumer, link): &(&'a str, &Link)| (*consumer, Minute::of(link.start));
-    links.sort_by_key(|of| (delivery(of), Reverse((of.1.has_failed, of.1.nanos, of.1.weight))));
-    links.dedup_by_key(|of| delivery(of));
-    links
+    all.dedup_by_key(|of| (of.consumer, of.minute));
+    all
 }
 
 pub fn linked_calls(
@@ -200,7 +223,7 @@ pub fn linked_calls(
 
     let mut names = compute.names.clone();
     let mut aggregates = Aggregates::default();
-    let mut add = |producer: &SpanRow, consumer: &str, link: &Link| {
+    let mut add = |producer: &SpanRow, Delivery { consumer, minute, link }: Delivery<'_>| {
         let client_nanos = duration_nanos(producer);
         let client = service_name(&producer.stream.resource);
         let [client, server] = [client, consumer]
@@ -215,7 +238,7 @@ pub fn linked_calls(
                 .into_iter()
                 .fold(link.weight, u32::saturating_mul),
         };
-        let minute = if compute.by_minute { Minute::of(link.start) } else { Minute::default() };
+        let minute = if compute.by_minute { minute } else { Minute::default() };
         for (measure, nanos) in call.measures() {
             let minutes = aggregates.entry(Connection::Message.key(measure, client, server), context)?;
             let before = minutes.get(&minute).map_or(0, |known| known.memory_bytes());
@@ -236,8 +259,10 @@ pub fn linked_calls(
             for producer in &spans(&batch, &BARE_SPANS)? {
                 // The scans of two windows overlap, and each link must count once.
                 let found = by_target.remove(&(producer.span.trace_id, producer.span.span_id));
-                for (consumer, link) in deliveries(producer, found.unwrap_or_default()) {
-                    add(producer, consumer, link)?;
+                for delivery in deliveries(producer, found.unwrap_or_default()) {
+                    if compute.minutes.contains(&delivery.minute) {
+                        add(producer, delivery)?;
+                    }
                 }
             }
             Ok(Flow::Continue)

@@ -87,6 +87,13 @@ fn reach(start_unix_nano: u64, duration_nanos: u64) -> Range<u64> {
     start_unix_nano.saturating_sub(SKEW_NANOS)..start_unix_nano.saturating_add(after)
 }
 
+/// Returns whether a consumer began to wait before the reach of a producer, and was still waiting when the producer started.
+/// Their call belongs to the minute of the producer, which both spans reach.
+fn awaits(consumer_unix_nano: Range<u64>, producer_start_unix_nano: u64) -> bool {
+    consumer_unix_nano.start < producer_start_unix_nano.saturating_sub(SKEW_NANOS)
+        && producer_start_unix_nano < consumer_unix_nano.end.saturating_add(SKEW_NANOS)
+}
+
 /// Returns the event times of the rows that can affect the aggregates of `time_unix_nano`.
 pub fn influencing(time_unix_nano: &Range<u64>) -> Range<u64> {
     let Range { start, end } = *time_unix_nano;

@@ -19,9 +19,11 @@ pub(super) fn model(rows: &[SpanRow]) -> (BTreeMap<String, u64>, CallCounts) {
     let service = |row: &SpanRow| row.stream.resource.attributes.get_str("service.name").unwrap().to_owned();
     let mut spans = BTreeMap::new();
     let mut calls = CallCounts::new();
-    for row @ SpanRow { span, .. } in rows.iter().filter(|row| TIME.contains(&row.span.start_time_unix_nano))
-    {
-        *spans.entry(service(row)).or_default() += 1;
+    for row @ SpanRow { span, .. } in rows {
+        let mut time = span.start_time_unix_nano;
+        if TIME.contains(&time) {
+            *spans.entry(service(row)).or_default() += 1;
+        }
         let parent = rows
             .iter()
             .find(|of| (of.span.trace_id, of.span.span_id) == (span.trace_id, span.parent_span_id));
@@ -30,11 +32,13 @@ pub(super) fn model(rows: &[SpanRow]) -> (BTreeMap<String, u64>, CallCounts) {
             Some(parent) => {
                 let reach = parent.span.start_time_unix_nano - 5 * SECOND_NANOS
                     ..parent.span.end_time_unix_nano + 60 * SECOND_NANOS;
-                Some(service(parent))
-                    .filter(|client| *client != service(row) && reach.contains(&span.start_time_unix_nano))
+                if span.kind == 5 && time < reach.start && reach.start < span.end_time_unix_nano {
+                    time = parent.span.start_time_unix_nano;
+                }
+                Some(service(parent)).filter(|client| *client != service(row) && reach.contains(&time))
             }
         };
-        if let Some(client) = client {
+        if let Some(client) = client.filter(|_| TIME.contains(&time)) {
             let (all, failed) = calls.entry((client, service(row))).or_default();
             *all += 1;
             *failed +=
