@@ -97,6 +97,9 @@ pub(crate) fn parse_signal(text: &str) -> anyhow::Result<Signal> {
     signal.context("expected metrics, logs or traces")
 }
 
+/// The extensions that test each row by itself.
+pub(crate) const SEARCH_EXTENSIONS: search::Extensions = search::Extensions { traceql: false, logql: true };
+
 /// Returns the query for a selection of rows that is written as a search; `None` if `text` is a query already.
 ///
 /// The query tests each row by itself, as exports and deletions require, so it finds no span by its exception records.
@@ -106,7 +109,7 @@ pub(crate) fn translate_search(signal: Signal, text: &str) -> Result<Option<Stri
         Signal::Traces if is_search(text) => SearchSignal::Spans,
         _ => return Ok(None),
     };
-    match search::translate(signal, text, "", false, &Limits::default()) {
+    match search::translate(signal, text, "", SEARCH_EXTENSIONS, &Limits::default()) {
         Ok(translation) => Ok(Some(translation.query)),
         Err(error) => Err(ClientError::Invalid(error.message)),
     }

@@ -32,6 +32,8 @@ pub enum Feature {
     InternalRootStatistics,
     /// Enables the leaf requests that join exception records to their spans, and TraceQL's `any()`.
     ExceptionRecords,
+    /// Enables LogQL's `any()` in the translations of searches.
+    LogArrayElements,
     /// Enables segments of version 2.
     SegmentVersion2,
     /// Enables the leaf request for the changes since an earlier read, and thus the result cache.
@@ -68,6 +70,7 @@ impl Feature {
         match self {
             Feature::RetentionNotices => 3,
             Feature::StatisticsRevisions | Feature::ErasedCopies => 3,
+            Feature::LogArrayElements => 3,
             Feature::DeletionPlans
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros

@@ -73,7 +73,7 @@ impl Run {
         let points = (scope.to - scope.from) / SLOTS;
         let steps = (1..=COUNT_STEPS_MAX).rfind(|steps| points.is_multiple_of(*steps)).unwrap_or(1);
         let width = (time.end - time.start) / steps;
-        // The server aligns the steps to multiples of their width.
+        // Steps at multiples of their width let different queries share the result cache.
         let last = time.end - self.step_nanos();
         let end = last.next_multiple_of(width);
         let start = end - (steps - 1) * width;

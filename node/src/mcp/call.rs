@@ -12,7 +12,6 @@ use http::{HeaderMap, Request, StatusCode};
 use oteld_api::data::{PARTIAL_RESPONSE_PARAMETER, Time};
 use oteld_api::profile::EXPLAIN_HEADER;
 use oteld_api::search::is_search;
-use oteld_cluster::state::Feature;
 use oteld_query::Limits;
 use oteld_query::search::{self, SearchSignal};
 use reqwest::Url;
@@ -118,8 +117,8 @@ impl Call {
             return Ok(text);
         }
         let limits = self.limits().clone();
-        let extends_traceql = self.backend.state.leaf_client.supports(Feature::ExceptionRecords);
-        let translate = move || search::translate(signal, &text, "", extends_traceql, &limits);
+        let extensions = self.backend.state.leaf_client.search_extensions();
+        let translate = move || search::translate(signal, &text, "", extensions, &limits);
         let translation = self.blocking(translate).await;
         let query =
             translation.map_err(|error| ApiFailure { is_invalid: true, message: error.message })?.query;

@@ -13,6 +13,7 @@ use oteld_columnar::scan::ScanBudget;
 use oteld_env::Env;
 use oteld_query::promql::rollup::RollupPolicy;
 use oteld_query::result_cache::ResultCache;
+use oteld_query::search::Extensions;
 use oteld_query::traceql::ShardSample;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use tokio::time::{Instant, timeout_at};
@@ -161,6 +162,14 @@ pub trait LeafClient: Send + Sync {
     /// Returns whether all storage nodes support `feature`.
     fn supports(&self, _feature: Feature) -> bool {
         true
+    }
+
+    /// Returns what the translation of a search may use.
+    fn search_extensions(&self) -> Extensions {
+        Extensions {
+            traceql: self.supports(Feature::ExceptionRecords),
+            logql: self.supports(Feature::LogArrayElements),
+        }
     }
 
     fn replication_factor(&self) -> u32 {

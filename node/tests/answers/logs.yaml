@@ -54,13 +54,13 @@
     - { logql: '{service_name="s"} | detected_level="unknown"', lines: ['java.lang.Error: x', ERR-123] }
     - { logql: 'sum by (detected_level) (count_over_time({service_name="s"} | severity_text!="" [1m]))', is: { detected_level=emerg: 1, detected_level=notice: 1 } }
 
-- name: a log graph has the newest records, and its bars stay where they are
-  source: Loki 3.7.6
+- name: a log graph has its steps from its start on, and none after its end
+  source: the range queries of Prometheus
   logs:
     - { ago: 3, body: now }
   ask:
-    - { logql: 'sum(count_over_time({service_name="s"}[1m]))', range: [150, 0, 60], is: { '': [1] } }
-    - { logql: 'sum(count_over_time({service_name="s"}[1m]))', range: [130, 0, 60], is: { '': [1] } }
+    - { logql: 'sum(count_over_time({service_name="s"}[1m]))', range: [121, 0, 60], is: { '': [1] } }
+    - { logql: 'sum(count_over_time({service_name="s"}[1m]))', range: [130, 0, 60], is: {} }
     - { logql: 'sum(count_over_time({service_name="s"}[1h]))', with: { start: '1700000001', end: '1700000002', step: '60' }, range: [0, 0, 60], is: {} }
 
 - name: an empty dashboard variable hides no lines

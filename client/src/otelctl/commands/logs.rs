@@ -19,7 +19,7 @@ use oteld_types::conventions::display_text;
 use serde_json::Value;
 
 use super::query;
-use crate::options::trace_id_argument;
+use crate::options::{SEARCH_EXTENSIONS, trace_id_argument};
 use crate::output::text::escaped;
 use crate::output::{Output, completeness, warn};
 use crate::retry::with_retries;
@@ -94,7 +94,8 @@ impl LogsArguments {
             let reason = "a semi-join cannot be followed, because spans arrive later than their logs";
             return Err(ClientError::Invalid(reason.to_owned()));
         }
-        let translation = search::translate(SearchSignal::Logs, &text, base, false, &Limits::default());
+        let translation =
+            search::translate(SearchSignal::Logs, &text, base, SEARCH_EXTENSIONS, &Limits::default());
         translation.map(|translation| translation.query).map_err(|error| ClientError::Invalid(error.message))
     }
 }

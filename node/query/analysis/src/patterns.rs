@@ -15,6 +15,7 @@ use oteld_logql::leaf::scan_lines;
 use oteld_query_foundation::footprint::btree_bytes;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::scalar_text;
+use oteld_query_foundation::timeline::bucket_origin;
 use oteld_query_foundation::vectorized::Distinct;
 use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
@@ -37,7 +38,7 @@ pub struct PatternsRequest {
 }
 
 impl PatternsRequest {
-    /// Parses a LogQL log query. Lines are counted in intervals that start at multiples of `step_nanos`.
+    /// Parses a LogQL log query. Lines are counted in intervals of `step_nanos` from the [`bucket_origin`] on.
     ///
     /// # Errors
     /// If the query is invalid or a metric query, or if the step is zero or yields too many intervals.
@@ -176,6 +177,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<Line
     let mut key = String::new();
     let mut reply = LineCounts::default();
     let time = request.time_unix_nano.clone();
+    let origin_unix_nano = bucket_origin(time.start, step_nanos);
     scan_lines(context, &request.query, time, "count by masked line", &mut |batch, levels| {
         let mut lines = batch.bodies()?;
         // An event needs no body.
@@ -207,10 +209,12 @@ pub fn leaf(context: &LeafContext<'_>, request: &PatternsRequest) -> Result<Line
                 reply.unclassified += 1;
                 continue;
             };
-            *counts[id].entry(time - time % step_nanos).or_insert_with(|| {
-                bytes += 4 * size_of::<u64>();
-                0
-            }) += 1;
+            *counts[id].entry(time - time.saturating_sub(origin_unix_nano) % step_nanos).or_insert_with(
+                || {
+                    bytes += 4 * size_of::<u64>();
+                    0
+                },
+            ) += 1;
         }
         Ok(budget.reserve(bytes)?)
     })?;

@@ -32,6 +32,21 @@ impl Timeline {
     }
 }
 
+/// Every time zone begins its hours and days at a multiple of 15 minutes.
+const ZONE_UNIT_NANOS: u64 = 15 * 60 * 1_000_000_000;
+
+/// Returns the last boundary of a bucket at or before the start of a range, in Unix nanoseconds. `step_nanos` must be positive.
+///
+/// Buckets begin at multiples of the step, so that they are stable while a dashboard refreshes. But a start that can be a local
+/// hour or midnight is itself a boundary.
+pub fn bucket_origin(start_unix_nano: u64, step_nanos: u64) -> u64 {
+    if start_unix_nano.is_multiple_of(ZONE_UNIT_NANOS) {
+        start_unix_nano
+    } else {
+        start_unix_nano - start_unix_nano % step_nanos
+    }
+}
+
 /// A range query in which each step depends only on the rows near it.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {

@@ -124,6 +124,12 @@ pub enum LabelFilter {
         name: String,
         traces: Subquery,
     },
+    /// `any(name="…")`: a label or an element of its array passes `test`, which is a positive matcher or a comparison. Not part
+    /// of Loki's LogQL.
+    AnyElement {
+        test: Box<LabelFilter>,
+        negative: bool,
+    },
 }
 
 impl LabelFilter {
@@ -133,7 +139,10 @@ impl LabelFilter {
             LabelFilter::And(parts) | LabelFilter::Or(parts) => {
                 parts.iter_mut().flat_map(Self::subqueries).collect()
             }
-            LabelFilter::Matches(_) | LabelFilter::Compare { .. } | LabelFilter::Ip { .. } => Vec::new(),
+            LabelFilter::Matches(_)
+            | LabelFilter::Compare { .. }
+            | LabelFilter::Ip { .. }
+            | LabelFilter::AnyElement { .. } => Vec::new(),
         }
     }
 }

@@ -201,8 +201,7 @@ fn checked_limit(limit: usize, limits: &Limits) -> Result<usize, QueryError> {
     Ok(limit)
 }
 
-/// Validates the steps of a range query and aligns start and end outwards to multiples of the step, as Loki
-/// does. The last window then includes the newest records, and windows are stable across dashboard refreshes.
+/// Validates the steps of a range query, which are its start plus multiples of the step.
 fn checked_steps(start: u64, end: u64, step_nanos: u64, limits: &Limits) -> Result<Steps, QueryError> {
     if step_nanos == 0 {
         return Err(QueryError::bad(
@@ -221,11 +220,7 @@ fn checked_steps(start: u64, end: u64, step_nanos: u64, limits: &Limits) -> Resu
         );
         return Err(QueryError::new(QueryErrorKind::Limit, message));
     }
-    Ok(Steps {
-        start_unix_nano: start - start % step_nanos,
-        end_unix_nano: end.checked_next_multiple_of(step_nanos).unwrap_or(end),
-        step_nanos,
-    })
+    Ok(steps)
 }
 
 /// Returns whether `op` combines the results of `range` in the same way as `range` combines rows: a sum of sums,

@@ -123,6 +123,7 @@ fn collect_matchers<'a>(filter: &'a LabelFilter, matchers: &mut Vec<&'a Matcher>
         LabelFilter::And(parts) | LabelFilter::Or(parts) => {
             parts.iter().for_each(|part| collect_matchers(part, matchers));
         }
+        LabelFilter::AnyElement { test, .. } => collect_matchers(test, matchers),
         LabelFilter::Compare { .. } | LabelFilter::Ip { .. } | LabelFilter::InTraces { .. } => {}
     }
 }

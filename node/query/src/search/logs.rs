@@ -19,6 +19,7 @@ const UNORDERED: &str = "(?i)([+-]?nan)?";
 pub(super) fn query(
     base: &str,
     conditions: &[Condition<'_>],
+    extends_logql: bool,
     length_max: usize,
 ) -> Result<String, QueryError> {
     // A stream selector skips other services without reading their lines.
@@ -30,9 +31,14 @@ pub(super) fn query(
     };
     let stages = conditions.iter().enumerate().filter(|(index, _)| Some(*index) != in_selector);
     // A row has only its first error, so one from the base would hide that of a comparison, or be mistaken for it.
-    let compares = conditions.iter().any(|terms| matches!(terms[0].test, Test::Compare(..)));
+    let uses_any = |terms: &Condition<'_>| extends_logql && may_be_array(&terms[0]);
+    let compares =
+        conditions.iter().any(|terms| matches!(terms[0].test, Test::Compare(..)) && !uses_any(terms));
     let reset = (compares && base.contains('|')).then(|| DROP_ERRORS.to_owned());
-    let stages = reset.into_iter().chain(stages.map(|(_, terms)| stage(terms))).join(" ");
+    let stages = reset
+        .into_iter()
+        .chain(stages.map(|(_, terms)| if uses_any(terms) { any_stage(terms) } else { stage(terms) }))
+        .join(" ");
     if !stages.is_empty() {
         text = [text, stages].join(separator(base));
     }
@@ -72,6 +78,20 @@ fn selector(terms: &Condition<'_>) -> Option<String> {
         [Term { test: Test::Equals(name), .. }] => format!("{{{SERVICE_NAME}={}}}", quoted(name)),
         _ => format!("{{{SERVICE_NAME}=~{}}}", quoted(&patterns.join("|"))),
     })
+}
+
+/// Returns whether a term tests the value of a label that an array attribute can supply.
+fn may_be_array(term: &Term<'_>) -> bool {
+    matches!(term.test, Test::Equals(_) | Test::Wildcard(_) | Test::Compare(..))
+        && parser(term).is_none()
+        && ![SERVICE_NAME, LEVEL, "trace_id", "span_id"].contains(&&*label(term.key))
+}
+
+fn any_stage(terms: &Condition<'_>) -> String {
+    let mut filters = terms
+        .iter()
+        .map(|term| format!("{}any({})", if term.is_negated { "!" } else { "" }, filter(term, false)));
+    format!("| {}", filters.join(" or "))
 }
 
 fn stage(terms: &Condition<'_>) -> String {

@@ -25,9 +25,17 @@ pub struct Translation {
 /// Terms of which any must hold. Only terms with the same key share a condition.
 type Condition<'a> = Vec<Term<'a>>;
 
-/// Translates `text`. Unless `base` is empty, it is a log query or a spanset query that the terms restrict. If
-/// `extends_traceql` is set, the query may use `exceptions()` and `any()`, which the previous release lacks. The terms then
-/// also find spans by their exception records, and apply to the events of a span independently.
+/// The extensions of the languages that a translation may use. Earlier releases lack them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extensions {
+    /// TraceQL's `exceptions()` and `any()`. Terms then also find spans by their exception records, and apply to the events of
+    /// a span independently.
+    pub traceql: bool,
+    /// LogQL's `any()`. Terms then also test the elements of arrays.
+    pub logql: bool,
+}
+
+/// Translates `text`. Unless `base` is empty, it is a log query or a spanset query that the terms restrict.
 ///
 /// # Errors
 /// If `base` is invalid, if a term cannot apply to its field, or if the search exceeds `limits`.
@@ -35,7 +43,7 @@ pub fn translate(
     signal: SearchSignal,
     text: &str,
     base: &str,
-    extends_traceql: bool,
+    extensions: Extensions,
     limits: &Limits,
 ) -> Result<Translation, QueryError> {
     let base = base.trim();
@@ -46,8 +54,8 @@ pub fn translate(
         )));
     }
     let build = |conditions: &[Condition<'_>]| match signal {
-        SearchSignal::Logs => logs::query(base, conditions, length_max),
-        SearchSignal::Spans => spans::query(base, conditions, extends_traceql, length_max),
+        SearchSignal::Logs => logs::query(base, conditions, extensions.logql, length_max),
+        SearchSignal::Spans => spans::query(base, conditions, extensions.traceql, length_max),
     };
     let conditions = group(signal, terms::parse(text)?);
     let mut translation = Translation { query: build(&[])?, conditions: Vec::new() };

@@ -6,8 +6,10 @@ use proptest::prelude::*;
 
 use super::*;
 
+const ALL_EXTENSIONS: Extensions = Extensions { traceql: true, logql: true };
+
 fn query(signal: SearchSignal, text: &str, base: &str) -> String {
-    translate(signal, text, base, false, &Limits::default())
+    translate(signal, text, base, Extensions::default(), &Limits::default())
         .map_or_else(|error| error.message, |found| found.query)
 }
 
@@ -48,6 +50,18 @@ fn terms_become_logql() {
 }
 
 #[test]
+fn values_of_log_attributes_are_sought_in_arrays_too() {
+    for (text, stages) in [
+        ("tag:a tag:b*", r#"| any(tag="a") or any(tag=~"(?s)b.*")"#),
+        ("-tag:a -code>4", r#"| !any(tag="a") | !any(code > 4)"#),
+        ("level:warn tag:*", r#"| detected_level="warn" | tag!="""#),
+    ] {
+        let found = translate(SearchSignal::Logs, text, "{a=`b`}", ALL_EXTENSIONS, &Limits::default());
+        assert_eq!(found.unwrap().query, format!("{{a=`b`}} {stages}"));
+    }
+}
+
+#[test]
 fn terms_become_traceql() {
     let failed = r#"(status = error || (status = unset && (span.error = true || span.error = "true")))"#;
     for (text, base, expected) in [
@@ -78,7 +92,7 @@ fn terms_apply_to_the_events_of_a_span_independently() {
         ("event.a>1 b>2 event.c>3", "", "{ event.a > 1 && .b > 2 && any(event.c > 3) }"),
         ("event.a>1", "{ event.b }", "{ (event.b) && any(event.a > 1) }"),
     ] {
-        let found = translate(SearchSignal::Spans, text, base, true, &Limits::default()).unwrap();
+        let found = translate(SearchSignal::Spans, text, base, ALL_EXTENSIONS, &Limits::default()).unwrap();
         assert_eq!(found.query, expected);
     }
 }
@@ -143,8 +157,14 @@ fn field_that_only_resembles_a_location_is_a_field() {
 
 #[test]
 fn each_condition_has_the_query_of_all_conditions_up_to_it() {
-    let found =
-        translate(SearchSignal::Spans, "name:a x name:b", "{ .c }", false, &Limits::default()).unwrap();
+    let found = translate(
+        SearchSignal::Spans,
+        "name:a x name:b",
+        "{ .c }",
+        Extensions::default(),
+        &Limits::default(),
+    )
+    .unwrap();
     let names = r#"(name = "a" || name = "b")"#;
     let expected = [
         ("{ .c }", "{ .c }".to_owned()),
@@ -161,7 +181,7 @@ proptest! {
         text in r#"(-?([a-cé_./-]{0,3}|json|or|by)[:<>=]{0,2}([a1.*s"\\`{}|#é-]{0,5}|1s|-2\.5) ){0,6}"#,
     ) {
         for signal in [SearchSignal::Logs, SearchSignal::Spans] {
-            let translated = translate(signal, &text, "", true, &Limits::default());
+            let translated = translate(signal, &text, "", ALL_EXTENSIONS, &Limits::default());
             prop_assert!(translated.is_ok(), "{translated:?}");
         }
     }

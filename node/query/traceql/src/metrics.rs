@@ -7,6 +7,7 @@ use std::ops::{Not, Range};
 
 use foldhash::HashSet;
 use oteld_columnar::scan::{Flow, MemoryReservation, retain_by_mask};
+use oteld_query_foundation::timeline::bucket_origin;
 use oteld_query_foundation::vectorized::partials::{self, Cell, MergedGroup, Partials, PartialsWriter};
 use oteld_query_foundation::vectorized::{BatchError, Distinct, Grid, Groups, Ids, TimeBuckets};
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
@@ -40,9 +41,8 @@ impl Intervals {
         Intervals { start_unix_nano: time_unix_nano.start, step_nanos, count: 1 }
     }
 
-    /// Creates intervals that end at multiples of the step, rounding the time range outwards, so values are
-    /// stable across dashboard refreshes. Fails if the step is 0 or there are more than `steps_max`
-    /// intervals.
+    /// Creates intervals that cover the time range, the first of which ends at its [`bucket_origin`]. Fails if the step is 0
+    /// or there are more than `steps_max` intervals.
     pub fn aligned(
         time_unix_nano: Range<u64>,
         step_nanos: u64,
@@ -52,15 +52,15 @@ impl Intervals {
             return Err(QueryError::bad("the step must be positive"));
         }
         // The first interval must not start before the Unix epoch.
-        let first = (time_unix_nano.start / step_nanos).max(1);
-        let last = time_unix_nano.end.div_ceil(step_nanos).max(first);
-        let count = last - first + 1;
+        let origin = bucket_origin(time_unix_nano.start, step_nanos);
+        let first_end = if origin < step_nanos { origin.saturating_add(step_nanos) } else { origin };
+        let count = time_unix_nano.end.saturating_sub(first_end).div_ceil(step_nanos).saturating_add(1);
         let Some(count) = u32::try_from(count).ok().filter(|count| *count as usize <= steps_max) else {
             let message =
                 format!("the range has {count} steps, more than the limit `query.steps_max` of {steps_max}");
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         };
-        let start_unix_nano = (first - 1) * step_nanos;
+        let start_unix_nano = first_end - step_nanos;
         Ok(Intervals { start_unix_nano, step_nanos, count })
     }
 
@@ -416,6 +416,18 @@ pub fn merge(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn days_end_at_the_local_midnight_that_a_query_starts_at() {
+        const MINUTE: u64 = 60_000_000_000;
+        const DAY: u64 = 24 * 60 * MINUTE;
+        for zone_minutes in [5 * 60, 18 * 60 + 15] {
+            let midnight = 20_000 * DAY + zone_minutes * MINUTE;
+            let intervals = Intervals::aligned(midnight..midnight + 2 * DAY, DAY, 100).unwrap();
+            let ends = Vec::from_iter((0..intervals.count).map(|index| intervals.end_unix_nano(index)));
+            assert_eq!(ends, [midnight, midnight + DAY, midnight + 2 * DAY]);
+        }
+    }
 
     #[test]
     fn intervals_end_at_multiples_of_the_step() {

@@ -3,7 +3,6 @@
 use axum::Json;
 use axum::response::IntoResponse;
 use oteld_api::search::{Condition, SearchParameters, Translation};
-use oteld_cluster::state::Feature;
 use oteld_query::search;
 
 use super::request::{ApiRequest, ApiResult};
@@ -11,8 +10,8 @@ use super::request::{ApiRequest, ApiResult};
 pub(super) async fn translate(ApiRequest(context, parameters): ApiRequest<SearchParameters>) -> ApiResult {
     let SearchParameters { signal, q, base } = parameters;
     let limits = context.state.limits.clone();
-    let extends_traceql = context.state.leaf_client.supports(Feature::ExceptionRecords);
-    let translate = move || search::translate(signal, &q, &base, extends_traceql, &limits);
+    let extensions = context.state.leaf_client.search_extensions();
+    let translate = move || search::translate(signal, &q, &base, extensions, &limits);
     let found = context.state.env.tasks.blocking(translate).await?;
     let conditions = found.conditions.into_iter().map(|(text, query)| Condition { text, query }).collect();
     Ok(Json(Translation { query: found.query, conditions }).into_response())

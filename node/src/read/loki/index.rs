@@ -10,6 +10,7 @@ use oteld_query::QueryError;
 use oteld_query::logql::{
     Direction, Labels, Matcher, QueryParameters, QueryResult, QueryTime, VolumesRequest,
 };
+use oteld_query::timeline::bucket_origin;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -106,7 +107,10 @@ pub(super) async fn volume_range(
     let by = by.join(",");
     let streams = parameters.query()?;
     let text = format!("sum by ({by}) (bytes_over_time({streams}\n{filters} [{step_nanos}ns]))");
-    let kind = QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos };
+    // The last bucket includes the end.
+    let start_unix_nano = bucket_origin(times.start, step_nanos.max(1));
+    let end_unix_nano = times.end.saturating_add(step_nanos.saturating_sub(1));
+    let kind = QueryTime::Range { start_unix_nano, end_unix_nano, step_nanos };
     let plan = plan(&state, text, QueryParameters { kind, limit, direction: Direction::Forward }).await?;
     let respond = move |outcome: QueryOutcome<QueryResult>| {
         let QueryOutcome { value: mut result, incomplete, rows_scanned, bytes_scanned, budget } = outcome;

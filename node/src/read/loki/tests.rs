@@ -253,7 +253,7 @@ async fn metric_queries_give_matrices_and_vectors() {
     let query = r#"sum by (service_name) (count_over_time({service_name=~".+"}[1m]))"#;
     let body = json(
         "query_range",
-        &[("query", query), ("start", "1588889231"), ("end", "1588889251"), ("step", "10")],
+        &[("query", query), ("start", "1588889230"), ("end", "1588889269"), ("step", "10")],
     )
     .await;
     assert_eq!(body["data"]["resultType"], "matrix");

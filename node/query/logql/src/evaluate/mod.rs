@@ -312,8 +312,7 @@ impl Evaluation<'_> {
     }
 
     fn constant(&self, value: f64) -> BTreeMap<SeriesLabels, Values> {
-        // Alignment can add one step at each end of the requested range.
-        debug_assert!(self.steps as usize <= self.limits.steps_max.max(1) + 2, "the plan checks the steps");
+        debug_assert!(self.steps as usize <= self.limits.steps_max.max(1), "the plan checks the steps");
         BTreeMap::from([(SeriesLabels::default(), (0..self.steps).map(|step| (step, value)).collect())])
     }
 }

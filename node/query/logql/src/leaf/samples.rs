@@ -131,7 +131,7 @@ impl<'a> Sampler<'a> {
             let Some(mut output) = self.pipeline.run(&row, &view, self.projection.as_ref()) else { continue };
             let sample = self
                 .unwrap
-                .map_or(Some(output.line.len() as f64), |unwrap| unwrap.sample(&mut output.labels));
+                .map_or(Some(output.line.len() as f64), |unwrap| unwrap.sample(&mut output.labels, &row));
             let Some(sample) = sample else { continue };
             if let Some(error) = output.labels.get(ERROR) {
                 self.fatal_errors.check(error, view.labels())?;

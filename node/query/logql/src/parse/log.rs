@@ -173,6 +173,7 @@ impl Parser<'_> {
         if self.peek_symbol("(")
             || self.second_compares() && !precedes_line_filter
             || self.semi_join_follows()
+            || self.any_follows()
         {
             return Ok(Stage::Filter(self.label_filter()?));
         }
@@ -339,6 +340,9 @@ impl Parser<'_> {
             self.expect_symbol(")")?;
             return Ok(filter);
         }
+        if self.any_follows() {
+            return self.any_element();
+        }
         let name = self.identifier()?;
         if self.take_word("in") {
             return Ok(LabelFilter::InTraces { name, traces: Subquery::new(self.call("traces")?) });
@@ -362,6 +366,24 @@ impl Parser<'_> {
         }
         let op = self.compare_op()?;
         Ok(LabelFilter::Compare { name, op, value: self.quantity()? })
+    }
+
+    fn any_follows(&self) -> bool {
+        let upcoming = self.tokens[self.next..].iter().skip(usize::from(self.peek_symbol("!")));
+        upcoming
+            .take(2)
+            .map(|token| &token.kind)
+            .eq([&TokenKind::Identifier("any".to_owned()), &TokenKind::Symbol("(")])
+    }
+
+    fn any_element(&mut self) -> Result<LabelFilter, QueryError> {
+        let negative = self.take_symbol("!");
+        self.advance();
+        match self.label_filter_unit()? {
+            test @ (LabelFilter::Matches(Matcher { op: MatchOp::Equal | MatchOp::Regex, .. })
+            | LabelFilter::Compare { .. }) => Ok(LabelFilter::AnyElement { test: Box::new(test), negative }),
+            _ => Err(self.error("any() takes one =, =~ or comparison; write !any() to negate it")),
+        }
     }
 
     fn compare_op(&mut self) -> Result<CompareOp, QueryError> {

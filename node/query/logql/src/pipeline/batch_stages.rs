@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_columnar::scan::{ColumnBatch, FormatError, Scalar, ScanError, TextVectorBuilder, Vector};
+use oteld_columnar::model::AnyValue;
+use oteld_columnar::scan::{
+    ColumnBatch, FormatError, Projection, Scalar, ScanError, TextVectorBuilder, Vector,
+};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::template::Template;
 use oteld_query_foundation::text::scalar_text;
@@ -13,6 +16,7 @@ use oteld_query_foundation::vectorized::{Distinct, combine, text_vector};
 use super::super::ast::Conversion;
 use super::super::view::may_become;
 use super::batch_plan::Step;
+use super::elements::ElementFilter;
 use super::filter::{self, CompiledFilter, FILTER_ERROR};
 use super::frame::is_empty;
 use super::json::JSON_ERROR;
@@ -180,6 +184,7 @@ impl<'a> Frame<'a, '_> {
                 self.fail(FILTER_ERROR, &failed.collect::<Vec<_>>())?;
                 results.into_iter().map(|result| result.unwrap_or(true)).collect()
             }
+            CompiledFilter::Element(filter) => self.test_elements(filter)?,
             CompiledFilter::And(parts) => {
                 return parts.iter().try_fold(active, |active, part| self.evaluate(part, active));
             }
@@ -194,6 +199,27 @@ impl<'a> Frame<'a, '_> {
         };
         combine(&mut active, &passes, |is_active, passes| is_active & passes);
         Ok(active)
+    }
+
+    /// Returns the rows that pass `any()`. Only those whose label may be a matching array are materialized.
+    fn test_elements(&mut self, filter: &'a ElementFilter) -> Result<Vec<bool>, ScanError> {
+        let label = self.label(&filter.name)?;
+        let mut passes = label.map(|value| filter.accepts(&scalar_text(value)));
+        let is_open = label.map(|value| match value {
+            Some(Scalar::Other(AnyValue::Array(elements))) => filter.accepts_element(elements),
+            Some(Scalar::Text(text)) => text.starts_with('['),
+            _ => false,
+        });
+        if is_open.contains(&true) {
+            let is_source = |key: &str| may_become(key, &filter.name);
+            let projection = Projection { body: false, attributes: Some(&is_source), ..Projection::ALL };
+            let rows = self.batch.subset(&is_open).logs(&projection)?;
+            let label = self.label(&filter.name)?;
+            for (index, row) in (0..passes.len()).filter(|index| is_open[*index]).zip(&rows) {
+                passes[index] |= filter.accepts_stored_element(&scalar_text(label.get(index)), row);
+            }
+        }
+        Ok(passes.into_iter().map(|passes| passes != filter.negative).collect())
     }
 
     /// Sets the error label of the rows at which `failed` is true, unless they already have one.

@@ -1,5 +1,6 @@
 //! Label filters: predicates on the labels of a row.
 
+use oteld_columnar::model::LogRow;
 use oteld_query_foundation::duration::duration_seconds;
 use oteld_query_foundation::subquery::TraceIds;
 use oteld_query_foundation::text_search::parse_trace_id;
@@ -7,6 +8,7 @@ use oteld_query_foundation::{QueryError, byte_size};
 
 use super::super::ast::{CompareOp, Conversion, LabelFilter, MatchOp, Matcher, Quantity};
 use super::super::matcher::CompiledMatcher;
+use super::elements::ElementFilter;
 use super::ip::IpRange;
 use super::{LabelSink, RowLabels};
 
@@ -32,6 +34,7 @@ pub(super) enum CompiledFilter {
         name: String,
         ids: TraceIds,
     },
+    Element(ElementFilter),
     And(Vec<CompiledFilter>),
     Or(Vec<CompiledFilter>),
 }
@@ -55,6 +58,15 @@ impl CompiledFilter {
             LabelFilter::InTraces { name, traces } => {
                 CompiledFilter::InTraces { name: name.clone(), ids: traces.result()? }
             }
+            LabelFilter::AnyElement { test, negative } => {
+                let (LabelFilter::Matches(Matcher { name, .. }) | LabelFilter::Compare { name, .. }) =
+                    &**test
+                else {
+                    return Err(QueryError::bad("any() takes one matcher or comparison"));
+                };
+                let test = Box::new(CompiledFilter::new(test)?);
+                CompiledFilter::Element(ElementFilter { name: name.clone(), test, negative: *negative })
+            }
             LabelFilter::And(filters) => CompiledFilter::And(all(filters)?),
             LabelFilter::Or(filters) => CompiledFilter::Or(all(filters)?),
         })
@@ -67,6 +79,7 @@ impl CompiledFilter {
             CompiledFilter::Matches(matcher) => vec![&matcher.name],
             CompiledFilter::Compare { name, .. }
             | CompiledFilter::Ip { name, .. }
+            | CompiledFilter::Element(ElementFilter { name, .. })
             | CompiledFilter::InTraces { name, .. } => vec![name],
             CompiledFilter::And(parts) | CompiledFilter::Or(parts) => {
                 parts.iter().flat_map(Self::labels).collect()
@@ -77,7 +90,7 @@ impl CompiledFilter {
     /// Returns whether the row passes the filter. A numeric or IP comparison drops rows that lack the label.
     /// A row with an unparsable number passes with an error label, so that a metric query does not lose it
     /// silently.
-    pub(super) fn matches(&self, labels: &mut RowLabels) -> bool {
+    pub(super) fn matches(&self, labels: &mut RowLabels, row: &LogRow) -> bool {
         match self {
             CompiledFilter::Any => true,
             CompiledFilter::Matches(matcher) => matcher.matches(labels.get(&matcher.name).unwrap_or("")),
@@ -87,8 +100,12 @@ impl CompiledFilter {
             CompiledFilter::InTraces { name, ids } => {
                 labels.get(name).and_then(parse_trace_id).is_some_and(|id| ids.contains(&id))
             }
-            CompiledFilter::And(filters) => filters.iter().all(|filter| filter.matches(labels)),
-            CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels)),
+            CompiledFilter::Element(filter) => {
+                let label = labels.get(&filter.name).unwrap_or("");
+                (filter.accepts(label) || filter.accepts_stored_element(label, row)) != filter.negative
+            }
+            CompiledFilter::And(filters) => filters.iter().all(|filter| filter.matches(labels, row)),
+            CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels, row)),
             CompiledFilter::Compare { name, op, value } => {
                 let Some(text) = labels.get(name) else { return false };
                 let (conversion, operand) = operand(value);

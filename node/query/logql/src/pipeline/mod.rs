@@ -5,6 +5,7 @@
 
 mod contains;
 mod filter;
+mod elements;
 mod ip;
 mod json;
 pub(super) mod json_scanner;
@@ -129,11 +130,10 @@ impl Pipeline {
         projection: Option<&Rc<BTreeSet<String>>>,
     ) -> Option<PipelineOutput<'a>> {
         let mut line = view::line(&row.record.body);
-        let time = row.record.effective_time_unix_nano();
         let mut labels =
             RowLabels::new(stream.labels().clone(), stream.metadata(row, &line, projection.map(Rc::as_ref)));
         labels.projection = projection.cloned();
-        let passes = self.stages.iter().all(|stage| stage.run(&mut line, time, &mut labels));
+        let passes = self.stages.iter().all(|stage| stage.run(&mut line, row, &mut labels));
         passes.then_some(PipelineOutput { line, labels })
     }
 
@@ -187,11 +187,12 @@ impl Pipeline {
 
 impl CompiledStage {
     /// Runs the stage and returns whether the row passes.
-    fn run(&self, line: &mut Cow<'_, str>, time_unix_nano: u64, labels: &mut RowLabels) -> bool {
+    fn run(&self, line: &mut Cow<'_, str>, row: &LogRow, labels: &mut RowLabels) -> bool {
         cancellation_point();
+        let time_unix_nano = row.record.effective_time_unix_nano();
         match self {
             CompiledStage::Line(filter) => return filter.matches(line),
-            CompiledStage::Filter(filter) => return filter.matches(labels),
+            CompiledStage::Filter(filter) => return filter.matches(labels, row),
             CompiledStage::Parser(parser) => {
                 if let Some(text) = parser.run(line, labels) {
                     *line = Cow::Owned(text);

@@ -68,6 +68,15 @@ impl<'a> Pushdown<'a, '_> {
                 let field = (name == "trace_id").then(|| subquery::predicate(ids));
                 self.label_or_field(name, ValueTest::Exists, field, |_| true)
             }
+            CompiledFilter::Element(filter) => match &*filter.test {
+                _ if filter.negative => Predicate::True,
+                CompiledFilter::Matches(matcher) if !matcher.matches("") => {
+                    self.label(&matcher.name, matcher.value_test(), |value| {
+                        value.starts_with('[') || matcher.matches(value)
+                    })
+                }
+                test => self.filter(test),
+            },
             CompiledFilter::And(parts) => Predicate::all(parts.iter().map(|part| self.filter(part))),
             CompiledFilter::Or(parts) => Predicate::any(parts.iter().map(|part| self.filter(part))),
         }

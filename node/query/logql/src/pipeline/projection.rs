@@ -66,6 +66,7 @@ fn filter_reads(filter: &LabelFilter, names: &mut BTreeSet<String>) {
         LabelFilter::Compare { name, .. }
         | LabelFilter::Ip { name, .. }
         | LabelFilter::InTraces { name, .. } => names.extend([name.clone()]),
+        LabelFilter::AnyElement { test, .. } => filter_reads(test, names),
         LabelFilter::And(filters) | LabelFilter::Or(filters) => {
             filters.iter().for_each(|filter| filter_reads(filter, names));
         }

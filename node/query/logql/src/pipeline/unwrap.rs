@@ -1,5 +1,6 @@
 //! The `unwrap` stage: a label's value becomes the sample.
 
+use oteld_columnar::model::LogRow;
 use oteld_query_foundation::QueryError;
 
 use super::super::ast::{Conversion, RangeAggregation};
@@ -38,14 +39,14 @@ impl CompiledUnwrap {
 
     /// Parses the unwrapped label as the row's sample. Returns `None` if the label is
     /// missing or a subsequent filter drops the row.
-    pub(in super::super) fn sample(&self, labels: &mut RowLabels) -> Option<f64> {
+    pub(in super::super) fn sample(&self, labels: &mut RowLabels, row: &LogRow) -> Option<f64> {
         let text = labels.get(&self.label).filter(|text| !text.is_empty())?.to_owned();
         let value = convert(&text, self.conversion);
         if value.is_none() {
             labels.fail(UNWRAP_ERROR, || format!("cannot parse value {text:?} of label {}", self.label));
         }
         // The filters may read the unwrapped label.
-        let passes = self.filters.iter().all(|filter| filter.matches(labels));
+        let passes = self.filters.iter().all(|filter| filter.matches(labels, row));
         if value.is_some() && !self.keeps_label {
             labels.remove(&self.label);
         }

@@ -150,9 +150,11 @@ fn model(rows: &[LogRow], range: &RangeAggregation, steps: Steps) -> Option<BTre
     let outputs = interpret_with(rows, &range.query.selector, &Pipeline::of_range(range).unwrap());
     let reads_errors = !grouping.without
         && pipeline::referenced_labels(&range.query.stages, range.unwrap.as_ref()).unwrap().contains(ERROR);
-    for (time, _, PipelineOutput { line, mut labels }) in outputs {
+    for (time, ordinal, PipelineOutput { line, mut labels }) in outputs {
+        let row =
+            rows.iter().find(|row| (row.record.time_unix_nano, row.ordinal) == (time, ordinal)).unwrap();
         let Some(value) =
-            unwrap.as_ref().map_or(Some(line.len() as f64), |unwrap| unwrap.sample(&mut labels))
+            unwrap.as_ref().map_or(Some(line.len() as f64), |unwrap| unwrap.sample(&mut labels, row))
         else {
             continue;
         };

@@ -185,9 +185,7 @@ proptest! {
         let text = format!("sum(count_over_time({{service_name=\"cart\"}}[{range_seconds}s] offset {offset}s))");
         let result = run_over(leaves, &rows, &text, range(start, start + length, step), &Limits::default());
         let mut expected = Vec::new();
-        let first = start / step * step;
-        let last = (start + length).next_multiple_of(step);
-        for at in (first..=last).step_by(step as usize) {
+        for at in (start..=start + length).step_by(step as usize) {
             let inside = |time: &&u64| {
                 let time = **time as i64;
                 let end = at as i64 - offset as i64;

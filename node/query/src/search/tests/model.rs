@@ -18,6 +18,7 @@ use oteld_query_foundation::subquery::NewestTraces;
 use oteld_query_testing::{SHARDS, START, TestStore, pick};
 
 use super::super::{SearchSignal, translate};
+use super::ALL_EXTENSIONS;
 
 /// The number of rows. The time of a row is `START` plus its index, and identifies it in a result.
 const ROWS: u32 = 1000;
@@ -139,6 +140,7 @@ fn streams() -> Vec<Arc<Stream>> {
         ("shop", "a", AnyValue::Int(7)),
         ("shop", "command", AnyValue::from("run --timeout 500")),
         ("cart", "user.id", AnyValue::from("xy")),
+        ("cart", "a", AnyValue::Array(vec!["xy".into(), AnyValue::Int(500)])),
         ("cart", "command", AnyValue::Array(vec!["run".into(), r"C:\temp".into()])),
     ];
     resources.into_iter().map(stream).collect()
@@ -270,8 +272,8 @@ impl Line {
         Line { row, fields }
     }
 
-    /// Returns the first value of `key` that is not empty, or else the empty string.
-    fn label(&self, key: &str, is_parsed: bool) -> String {
+    /// Returns the first value of `key` that is not empty, or else the empty string, and then its elements.
+    fn texts(&self, key: &str, is_parsed: bool) -> Vec<String> {
         let LogRow { stream, record, .. } = &self.row;
         let trace_id = u128::from_be_bytes(record.trace_id);
         let own: Attributes =
@@ -279,16 +281,16 @@ impl Line {
         let mut sources = vec![&record.attributes, &own, &stream.resource.attributes];
         sources.extend(is_parsed.then_some(&self.fields));
         let values = sources.into_iter().flat_map(|source| source.iter()).filter(|(name, _)| *name == key);
-        values
-            .map(|(_, value)| value_text(value).into_owned())
-            .find(|text| !text.is_empty())
-            .unwrap_or_default()
+        let value = values.map(|(_, value)| value).find(|value| !value_text(value).is_empty());
+        let value = value.unwrap_or(&AnyValue::Empty);
+        [value].into_iter().chain(leaves(value)).map(|value| value_text(value).into_owned()).collect()
     }
 
     /// Ignores whether the term is negated.
     fn satisfies(&self, term: &Term, is_parsed: bool) -> bool {
         let LogRow { stream, record, .. } = &self.row;
-        let label = |key: &str| self.label(key, is_parsed);
+        let texts = |key: &str| self.texts(key, is_parsed).into_iter();
+        let label = |key: &str| texts(key).next().unwrap();
         match (term.key, &term.check) {
             (_, Check::Word(word)) => {
                 let is_in_string =
@@ -302,10 +304,10 @@ impl Line {
             ("level", Check::Equals(level)) => record.severity_text.eq_ignore_ascii_case(level),
             ("service", Check::Equals(name)) => label("service.name") == *name,
             (_, Check::Trace(id)) => u128::from_str_radix(&label("trace_id"), 16).ok() == Some(*id),
-            (key, Check::Equals(value)) => label(key) == *value,
-            (key, Check::Prefix(prefix)) => label(key).starts_with(*prefix),
+            (key, Check::Equals(value)) => texts(key).any(|text| text == *value),
+            (key, Check::Prefix(prefix)) => texts(key).any(|text| text.starts_with(*prefix)),
             (key, Check::Exists) => !label(key).is_empty(),
-            (key, _) => label(key).parse::<f64>().is_ok_and(|number| term.accepts_number(number)),
+            (key, _) => texts(key).any(|text| text.parse().is_ok_and(|number| term.accepts_number(number))),
         }
     }
 }
@@ -405,7 +407,8 @@ fn check_term(
 }
 
 fn find_lines(store: &TestStore, budget: &ScanBudget, text: &str, base: &str) -> (String, BTreeSet<u64>) {
-    let text = translate(SearchSignal::Logs, text, base, true, &Limits::default()).expect(text).query;
+    let text =
+        translate(SearchSignal::Logs, text, base, ALL_EXTENSIONS, &Limits::default()).expect(text).query;
     let Ok(Query::Logs(query)) = oteld_logql::parse(&text, usize::MAX) else { panic!("{text}") };
     let request = EntriesRequest {
         query,
@@ -419,7 +422,8 @@ fn find_lines(store: &TestStore, budget: &ScanBudget, text: &str, base: &str) ->
 }
 
 fn find_spans(store: &TestStore, budget: &ScanBudget, text: &str) -> (String, BTreeSet<u64>) {
-    let text = translate(SearchSignal::Spans, text, "", true, &Limits::default()).expect(text).query;
+    let text =
+        translate(SearchSignal::Spans, text, "", ALL_EXTENSIONS, &Limits::default()).expect(text).query;
     let mut query = oteld_traceql::parse(&text, usize::MAX).expect(&text);
     // The store has no exception records.
     query.subqueries().into_iter().for_each(|subquery| subquery.set_result(BTreeSet::new()));
