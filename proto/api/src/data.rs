@@ -164,7 +164,7 @@ pub struct Traces {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Trace {
     pub trace_id: String,
-    /// The service and name of the root span; empty if it is not stored.
+    /// The service and name of the root span, or else of the earliest span whose parent is not stored.
     pub service: String,
     pub operation: String,
     pub start: String,

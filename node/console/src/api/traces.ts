@@ -105,6 +105,9 @@ interface TempoTrace {
   spanSets?: { matched: number; spans: TempoSpan[] }[];
 }
 
+/** The service name that a search returns for a trace without a root span. */
+const NO_ROOT = "<root span not yet received>";
+
 /** The number of matching spans per trace that a search returns. */
 export const SPANS_PER_HIT = 100;
 
@@ -141,14 +144,17 @@ function toSpanHit(traceId: string, { spanID: spanId, name = "", ...span }: Temp
 function toTraceHit({ traceID: traceId, spanSets = [], ...trace }: TempoTrace): TraceHit {
   // A span can be in several span sets.
   const spans = new Map(spanSets.flatMap((set) => set.spans).map((span) => [JSON.stringify(span), span]));
+  const hits = [...spans.values()].map((span) => toSpanHit(traceId, span));
+  // The parent that a gateway supplies may never be sent, so the earliest match names a trace without a root.
+  const title = trace.rootServiceName === NO_ROOT ? hits[0] : undefined;
   return {
     traceId,
-    service: trace.rootServiceName ?? "",
-    operation: trace.rootTraceName ?? "",
+    service: title?.service ?? trace.rootServiceName ?? "",
+    operation: title?.name ?? trace.rootTraceName ?? "",
     start: toMillis(BigInt(trace.startTimeUnixNano)),
     durationMs: trace.durationMs ?? 0,
     matchCount: spanSets.reduce((count, set) => count + set.matched - set.spans.length, spans.size),
-    spans: [...spans.values()].map((span) => toSpanHit(traceId, span)),
+    spans: hits,
   };
 }
 

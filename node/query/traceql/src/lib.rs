@@ -33,6 +33,7 @@ mod span_scan;
 mod summary;
 pub mod trace;
 mod trace_range;
+mod later_spans;
 pub mod tree;
 mod whole_traces;
 

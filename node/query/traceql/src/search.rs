@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use oteld_columnar::model::{AnyValue, Span, service_name};
+use oteld_columnar::model::{AnyValue, Span, SpanRow, service_name};
 use oteld_columnar::scan::{Flow, MemoryReservation};
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ const SPECULATIVE_CANDIDATES_MAX: usize = 128;
 pub struct SearchRequest {
     pub query: Spanset,
     /// Search range in Unix nanoseconds. A trace is discovered through spans that overlap the range, then
-    /// evaluated and summarized in full, unless it pauses for over an hour (`docs/design/query-semantics.md`).
+    /// evaluated and summarized in full (`docs/design/query-semantics.md`).
     pub time_unix_nano: Range<u64>,
     /// Inclusive (minimum, maximum) duration of the whole trace.
     pub trace_duration_nanos: (u64, u64),
@@ -59,6 +59,9 @@ pub struct TraceSummary {
     pub trace_id: [u8; 16],
     /// The root span's service and name; `None` if no root span is stored. The service may be empty.
     pub root: Option<RootSpan>,
+    /// If there is no root, the same of the earliest span whose parent is not stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_orphan: Option<RootSpan>,
     pub start_unix_nano: u64,
     pub duration_nanos: u64,
     /// Start time of the trace's latest span in the search range that may satisfy one of the query's span
@@ -114,6 +117,15 @@ pub struct SpanSetSummary {
 pub struct RootSpan {
     pub service_name: String,
     pub name: String,
+}
+
+impl RootSpan {
+    fn of(row: &SpanRow) -> Self {
+        RootSpan {
+            service_name: service_name(&row.stream.resource).to_owned(),
+            name: row.span.name.to_string(),
+        }
+    }
 }
 
 /// A span that the query selected.
@@ -187,6 +199,11 @@ pub fn merge(replies: Vec<SearchReply>, limit: usize) -> SearchReply {
 }
 
 impl TraceSummary {
+    /// Returns the span that names the trace. The parent that a gateway or a cloud provider supplies may never be sent.
+    pub fn title(&self) -> Option<&RootSpan> {
+        self.root.as_ref().or(self.first_orphan.as_ref())
+    }
+
     /// Estimates the memory size in bytes.
     pub fn bytes(&self) -> usize {
         let attributes = |pairs: &[(String, AnyValue)]| {
@@ -196,7 +213,8 @@ impl TraceSummary {
         let spans = self.spans.iter().chain(self.more_sets.iter().flat_map(|set| &set.spans));
         let spans = spans.map(|span| size_of_val(span) + span.name.len() + attributes(&span.attributes));
         let sets = self.more_sets.iter().map(|set| size_of_val(set) + attributes(&set.attributes));
-        let root = self.root.iter().map(|root| root.name.len() + root.service_name.len());
+        let root =
+            self.root.iter().chain(&self.first_orphan).map(|root| root.name.len() + root.service_name.len());
         let services = self.services.iter().map(|service| size_of_val(service) + service.name.len());
         2 * size_of::<Self>()
             + attributes(&self.attributes)
@@ -208,6 +226,9 @@ impl TraceSummary {
     fn add(&mut self, other: TraceSummary) {
         let end = |trace: &TraceSummary| trace.start_unix_nano.saturating_add(trace.duration_nanos);
         let ends = end(self).max(end(&other));
+        if other.start_unix_nano < self.start_unix_nano {
+            self.first_orphan = other.first_orphan;
+        }
         self.start_unix_nano = self.start_unix_nano.min(other.start_unix_nano);
         self.duration_nanos = ends - self.start_unix_nano;
         self.latest_unix_nano = self.latest_unix_nano.max(other.latest_unix_nano);
@@ -295,10 +316,8 @@ impl Search<'_> {
         let first = sets.next()?;
         Some(TraceSummary {
             trace_id: facts.spans[0].span.trace_id,
-            root: facts.root.map(|row| RootSpan {
-                service_name: service_name(&row.stream.resource).to_owned(),
-                name: row.span.name.to_string(),
-            }),
+            root: facts.root.map(RootSpan::of),
+            first_orphan: if facts.root.is_none() { facts.orphans().next().map(RootSpan::of) } else { None },
             start_unix_nano: facts.start_unix_nano,
             duration_nanos: facts.duration_nanos(),
             latest_unix_nano,
@@ -309,7 +328,7 @@ impl Search<'_> {
             services: ServiceCounts::sum(facts.spans.iter().map(|row| {
                 (service_name(&row.stream.resource), 1, u64::from(row.span.status_code == Span::STATUS_ERROR))
             })),
-            orphans: Some(facts.orphan_count()),
+            orphans: Some(facts.orphans().count() as u64),
         })
     }
 

@@ -45,12 +45,14 @@ impl<'a> TraceFacts<'a> {
         self.end_unix_nano - self.start_unix_nano
     }
 
-    /// Counts the spans whose parent is not in the trace.
-    pub(super) fn orphan_count(&self) -> u64 {
+    /// Yields the spans whose parent is not in the trace, earliest first.
+    pub(super) fn orphans(&self) -> impl Iterator<Item = &'a SpanRow> {
         let mut ids: Vec<u64> = self.spans.iter().map(|row| u64::from_le_bytes(row.span.span_id)).collect();
         ids.sort_unstable();
-        let parents = self.spans.iter().map(|row| u64::from_le_bytes(row.span.parent_span_id));
-        parents.filter(|parent| *parent != 0 && ids.binary_search(parent).is_err()).count() as u64
+        self.spans.iter().filter(move |row| {
+            let parent = u64::from_le_bytes(row.span.parent_span_id);
+            parent != 0 && ids.binary_search(&parent).is_err()
+        })
     }
 
     /// Empty if the root is not stored, as in Tempo.

@@ -1,7 +1,8 @@
 //! Decides which spans beyond its time range a query on whole traces must read (`docs/design/query-semantics.md`).
 //!
-//! No span reveals that a child will start after its end, as the consumer of a queue does. A query therefore reads a margin
-//! around its range. A trace is complete if it has all its parents, and is idle in the outer part of that margin.
+//! A query reads a margin around its range, which completes most traces. An earlier part of a trace shows in a missing parent.
+//! No span reveals that a child will start after its end, as the consumer of a queue does, so [later spans](super::later_spans)
+//! are looked up.
 
 use std::ops::Range;
 
@@ -10,11 +11,11 @@ use oteld_columnar::scan::{ColumnBatch, FormatError, Predicate, RowTest, Times};
 
 pub(super) const ALL_TIME: Range<u64> = 0..u64::MAX;
 
-/// A trace is read in full if it is never without a running span for longer than this.
-const PAUSE_NANOS_MAX: u64 = 3_600_000_000_000;
+/// A child can start this long before its parent if their clocks differ.
+const SKEW_NANOS_MAX: u64 = 3_600_000_000_000;
 
-/// Exceeds the longest pause, so that a trace needs no second read just because it crosses an end of the range.
-const MARGIN_NANOS: u64 = 2 * PAUSE_NANOS_MAX;
+/// Exceeds that skew, so that a trace needs no second read just because it crosses the start of the range.
+const MARGIN_NANOS: u64 = 2 * SKEW_NANOS_MAX;
 
 /// The time range of a query on whole traces.
 #[derive(Clone)]
@@ -28,6 +29,10 @@ pub(super) struct TraceRange {
 impl TraceRange {
     pub(super) fn new(queried: Range<u64>) -> Self {
         TraceRange { with_margin: widen(&queried, MARGIN_NANOS), queried }
+    }
+
+    pub(super) fn after_margin(&self) -> Range<u64> {
+        self.with_margin.end..ALL_TIME.end
     }
 
     fn times(&self) -> Times {
@@ -64,21 +69,17 @@ impl TraceRange {
         Ok(mask)
     }
 
-    /// Returns whether a trace may have further spans beyond the margin. `extent` is the earliest start and the latest end of
-    /// those within it. Reorders `span_ids`.
-    pub(super) fn may_continue(
+    /// Returns whether a trace may have further spans before the margin. `start_unix_nano` is the earliest start of the
+    /// others. Reorders `span_ids`.
+    pub(super) fn may_begin_earlier(
         &self,
-        extent: &Range<u64>,
+        start_unix_nano: u64,
         span_ids: &mut [[u8; 8]],
         parent_ids: &[[u8; 8]],
     ) -> bool {
-        if self.with_margin == ALL_TIME {
-            return false;
-        }
-        let reach = widen(extent, PAUSE_NANOS_MAX);
-        reach.start < self.with_margin.start
-            || reach.end >= self.with_margin.end
-            || lacks_parent(span_ids, parent_ids)
+        self.with_margin.start > ALL_TIME.start
+            && (start_unix_nano.saturating_sub(SKEW_NANOS_MAX) < self.with_margin.start
+                || lacks_parent(span_ids, parent_ids))
     }
 }
 

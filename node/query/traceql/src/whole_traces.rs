@@ -15,6 +15,7 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use super::candidates;
 use super::columns::{per_row, retain_traces_with, trace_rows, trace_times};
 use super::filter::Filter;
+use super::later_spans::LaterSpans;
 use super::projection::SpanProjection;
 use super::trace::TraceFacts;
 use super::trace_range::{ALL_TIME, TraceRange};
@@ -40,7 +41,7 @@ pub(super) struct Fragment {
 pub(super) type TraceVisitor<'a> = &'a mut dyn FnMut(&TraceFacts<'_>, &Fragment) -> Result<Flow, QueryError>;
 
 /// Reads the traces with a candidate span in a time range. Their other spans come from the margin of the
-/// [`TraceRange`], and a trace that may continue beyond it is fetched again without time bounds.
+/// [`TraceRange`], and a trace that may have spans beyond it is fetched again without time bounds.
 pub(super) struct TraceReader<'a> {
     context: &'a LeafContext<'a>,
     range: TraceRange,
@@ -48,6 +49,7 @@ pub(super) struct TraceReader<'a> {
     projection: SpanProjection,
     /// Traces of other durations are skipped.
     pub(super) duration_nanos: RangeInclusive<u64>,
+    later: LaterSpans<'a>,
     /// The traces that await their second fetch.
     incomplete: BTreeMap<[u8; 16], Vec<Fragment>>,
     /// The visitor's latest response.
@@ -61,9 +63,11 @@ impl<'a> TraceReader<'a> {
         filter: &'a Filter,
         projection: SpanProjection,
     ) -> Self {
+        let range = TraceRange::new(time);
         TraceReader {
             context,
-            range: TraceRange::new(time),
+            later: LaterSpans::new(context, range.clone(), filter),
+            range,
             filter,
             projection,
             duration_nanos: 0..=u64::MAX,
@@ -96,13 +100,17 @@ impl<'a> TraceReader<'a> {
         };
         profile.describe(|| "filter traces | evaluate the query trace by trace".to_owned());
         self.projection.clone().scan(context, request, &mut |mut batch| {
-            self.prefilter(&mut batch, &candidates)?;
+            self.retain_candidates(&mut batch, &candidates)?;
+            let mut trace_ids = batch.trace_ids()?;
+            trace_ids.dedup();
+            self.later.look_up(&trace_ids)?;
+            self.prefilter(&mut batch, &trace_ids)?;
             let _timer = profile.time(Phase::Materialize);
             profile.add(Counter::RowsMaterialized, batch.len() as u64);
             let spans = self.projection.read(&batch)?;
             spans
                 .chunk_by(|a, b| a.span.trace_id == b.span.trace_id)
-                .try_for_each(|spans| self.accept(spans, visit))?;
+                .try_for_each(|spans| self.accept(spans, self.later.has(&spans[0].span.trace_id), visit))?;
             Ok(self.flow)
         })?;
         self.refetch(visit)
@@ -132,9 +140,9 @@ impl<'a> TraceReader<'a> {
         ids: &BTreeSet<[u8; 16]>,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let time = self.range.with_margin.clone();
+        let time = self.range.with_margin.start..ALL_TIME.end;
         let projection = self.projection.clone();
-        by_id(self.context, &time, ids, &projection, &mut |spans| self.accept(&spans, visit))?;
+        by_id(self.context, &time, ids, &projection, &mut |spans| self.accept(&spans, false, visit))?;
         self.refetch(visit)
     }
 
@@ -146,10 +154,13 @@ impl<'a> TraceReader<'a> {
         }
     }
 
-    /// Deselects the traces that cannot match.
-    fn prefilter(&self, batch: &mut ColumnBatch<'_>, candidates: RowTest<'_>) -> Result<(), FormatError> {
-        let profile = self.context.budget.profile();
-        let _timer = profile.time(Phase::Filter);
+    /// Deselects the traces without a candidate span that is still wanted.
+    fn retain_candidates(
+        &self,
+        batch: &mut ColumnBatch<'_>,
+        candidates: RowTest<'_>,
+    ) -> Result<(), FormatError> {
+        let _timer = self.context.budget.profile().time(Phase::Filter);
 
         // One candidate span keeps its whole trace, because the query may depend on the other spans.
         let mut candidates = candidates(batch)?;
@@ -159,8 +170,12 @@ impl<'a> TraceReader<'a> {
                 .zip(batch.times()?)
                 .for_each(|(is_candidate, time)| *is_candidate &= self.is_wanted(*time));
         }
-        retain_traces_with(batch, &candidates)?;
+        retain_traces_with(batch, &candidates)
+    }
 
+    /// Deselects the traces that cannot match. `trace_ids` has the id of each.
+    fn prefilter(&self, batch: &mut ColumnBatch<'_>, trace_ids: &[[u8; 16]]) -> Result<(), FormatError> {
+        let _timer = self.context.budget.profile().time(Phase::Filter);
         let traces = trace_rows(batch)?;
         let extents: Vec<Range<u64>> = trace_times(batch, &traces)?.collect();
         let mut keep: Vec<bool> =
@@ -172,10 +187,11 @@ impl<'a> TraceReader<'a> {
         if keep.contains(&false) {
             let mut span_ids = batch.span_ids()?;
             let parent_ids = batch.parent_ids()?;
-            for ((keep, rows), extent) in keep.iter_mut().zip(&traces).zip(extents) {
-                *keep = *keep
-                    || self.range.may_continue(
-                        &extent,
+            for (trace, rows) in traces.iter().enumerate() {
+                keep[trace] = keep[trace]
+                    || self.later.has(&trace_ids[trace])
+                    || self.range.may_begin_earlier(
+                        extents[trace].start,
                         &mut span_ids[rows.clone()],
                         &parent_ids[rows.clone()],
                     );
@@ -185,8 +201,13 @@ impl<'a> TraceReader<'a> {
         Ok(())
     }
 
-    /// Handles the spans of one trace within the time range and its margin.
-    fn accept(&mut self, spans: &[SpanRow], visit: TraceVisitor<'_>) -> Result<(), QueryError> {
+    /// Handles the spans of one trace from the start of the margin on. `lacks_later` says whether they end too early.
+    fn accept(
+        &mut self,
+        spans: &[SpanRow],
+        lacks_later: bool,
+        visit: TraceVisitor<'_>,
+    ) -> Result<(), QueryError> {
         let is_candidate = |row: &&SpanRow| self.range.has(row) && self.filter.is_candidate(row);
         let latest = spans.iter().rfind(is_candidate).map(|row| row.span.start_time_unix_nano);
         let Some(latest) = latest.filter(|latest| self.is_wanted(*latest)) else { return Ok(()) };
@@ -197,8 +218,7 @@ impl<'a> TraceReader<'a> {
             starts: facts.start_unix_nano..=spans[spans.len() - 1].span.start_time_unix_nano,
             latest,
         };
-        if !self.range.may_continue(&(facts.start_unix_nano..facts.end_unix_nano), &mut span_ids, &parent_ids)
-        {
+        if !lacks_later && !self.range.may_begin_earlier(facts.start_unix_nano, &mut span_ids, &parent_ids) {
             return self.deliver(&facts, &fragment, visit);
         }
         self.incomplete.entry(spans[0].span.trace_id).or_default().push(fragment);

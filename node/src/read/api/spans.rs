@@ -84,14 +84,19 @@ impl SpanFilter {
 pub(super) async fn search(ApiRequest(context, parameters): ApiRequest<SpanParameters>) -> ApiResult {
     let QueryOutcome { value, incomplete, budget, .. } =
         SpanFilter::new(&context, parameters)?.search(&context).await?;
-    let convert = |TraceSummary { trace_id, root, start_unix_nano, duration_nanos, .. }| {
-        let (service, operation) = root.map(|root| (root.service_name, root.name)).unwrap_or_default();
-        let start = timestamp(start_unix_nano);
-        let duration_ms = milliseconds(duration_nanos);
-        Trace { trace_id: hex::encode(trace_id), service, operation, start, duration_ms }
-    };
-    let body = Traces { traces: value.traces.into_iter().map(convert).collect(), warnings: incomplete };
+    let body = Traces { traces: value.traces.iter().map(listed_trace).collect(), warnings: incomplete };
     Ok(respond(&body, &body.warnings, budget)?)
+}
+
+fn listed_trace(summary: &TraceSummary) -> Trace {
+    let title = summary.title();
+    Trace {
+        trace_id: hex::encode(summary.trace_id),
+        service: title.map(|span| span.service_name.clone()).unwrap_or_default(),
+        operation: title.map(|span| span.name.clone()).unwrap_or_default(),
+        start: timestamp(summary.start_unix_nano),
+        duration_ms: milliseconds(summary.duration_nanos),
+    }
 }
 
 /// Lists the newest spans. They are all in the equally many traces that have the newest ones.

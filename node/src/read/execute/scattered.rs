@@ -14,8 +14,7 @@ use super::{merge, run, semi_join};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
-/// How far from a search's range, or from a candidate, the other spans of a trace are sought. Same as the longest pause in a
-/// trace of one tenant (`docs/design/query-semantics.md`).
+/// How long before a search's range, or before a candidate, the other spans of a trace are sought.
 const MARGIN_NANOS: u64 = 3_600_000_000_000;
 /// The number of traces that are fetched at once.
 const BATCH_TRACES: usize = 100;
@@ -180,6 +179,7 @@ impl Search<'_> {
     }
 }
 
+/// A trace can go on after any pause.
 fn with_margin(time_unix_nano: &Range<u64>) -> Range<u64> {
-    time_unix_nano.start.saturating_sub(MARGIN_NANOS)..time_unix_nano.end.saturating_add(MARGIN_NANOS)
+    time_unix_nano.start.saturating_sub(MARGIN_NANOS)..u64::MAX
 }

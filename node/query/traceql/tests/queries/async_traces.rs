@@ -119,13 +119,14 @@ fn random_time(random: &Random) -> u64 {
     START + random.in_range(0..60) * 10 * MINUTE
 }
 
-/// Returns a trace that pauses for at most an hour. Some grow backwards in time, as with wrong clocks, or lack their root.
+/// Returns a trace that pauses for up to days. Some grow backwards in time, as with wrong clocks, or lack their root.
 fn random_trace(random: &Random, streams: &[Arc<Stream>]) -> Vec<SpanRow> {
     let mut trace = vec![root(random, &streams[0], random_time(random))];
     let is_backwards = random.in_range(0..5) == 0;
     for _ in 0..random.in_range(0..8) {
         let parent = &trace[trace.len().saturating_sub(pick(random, &[1, 1, 2]))];
-        let pause = pick(random, &[0, 10, 50, 60, 60]) * MINUTE;
+        let longest = if is_backwards { 60 } else { pick(random, &[130, 180, 3000]) };
+        let pause = pick(random, &[0, 10, 50, 60, longest]) * MINUTE;
         let time = if is_backwards { start(parent) - pause } else { parent.span.end_time_unix_nano + pause };
         let mut row = child(random, parent, time);
         row.stream = pick(random, streams);
@@ -245,7 +246,9 @@ impl Model<'_> {
         let mut expected = BTreeMap::new();
         for trace in self.traces {
             for row in trace.iter().filter(|row| time.contains(&start(row))) {
-                *expected.entry((service(parent(trace, row).unwrap_or(row)), service(row))).or_default() += 1;
+                let near = time.start - 2 * HOUR..time.end + 2 * HOUR;
+                let caller = parent(trace, row).filter(|parent| overlaps(parent, &near)).unwrap_or(row);
+                *expected.entry((service(caller), service(row))).or_default() += 1;
             }
         }
         expected.retain(|(caller, callee), _| caller != callee);
@@ -353,12 +356,50 @@ async fn other_traces_outside_the_range_are_not_read() {
     store.store.flush().await.unwrap();
     assert_eq!(work(store, reads), alone);
 
-    // Segments beyond the margin may be in an object store, so not even their filters are tested.
+    // Earlier segments are not even tested.
     let segments = work(store, [Counter::Segments]);
     fill_window(store, random, START - 4 * HOUR).await;
-    fill_window(store, random, START + 4 * HOUR).await;
     store.store.flush().await.unwrap();
     assert_eq!(work(store, [Counter::Segments]), segments);
+
+    // The filters of later ones rule out the traces of the range.
+    for window in 2..8 {
+        fill_window(store, random, START + window * 2 * HOUR).await;
+    }
+    store.store.flush().await.unwrap();
+    assert_eq!(work(store, reads), alone);
+}
+
+/// There are too many candidates to look them up one batch at a time.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_child_is_found_among_many_traces() {
+    let random = &Random::from_seed(1);
+    let stream = stream(random, &["k"]);
+    let roots =
+        Vec::from_iter((0..40_000).map(|index| root(random, &stream, START + index * (HOUR / 40_000))));
+    let children =
+        Vec::from_iter(roots.iter().step_by(100).map(|root| child(random, root, START + 100 * HOUR)));
+    let store = &TestStore::empty().await;
+    for spans in roots.chunks(4000).chain([&children[..]]) {
+        append(store, random, spans.to_vec()).await;
+        store.store.flush().await.unwrap();
+    }
+    let query = r#"{ name = "b" } < { name = "a" }"#;
+    assert_eq!(count(store, &ScanBudget::unlimited(), query, &(START..START + HOUR)), children.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trace_without_a_root_is_named_after_its_first_orphan() {
+    let random = &Random::from_seed(1);
+    let mut handler = child(random, &root(random, &stream(random, &["k"]), START), START + 2);
+    handler.span.name = "resize".into();
+    // The clock of the callee is behind.
+    let callee = child(random, &handler, START + 1);
+    let store = &TestStore::empty().await;
+    append(store, random, [handler, callee]).await;
+    let request = search_request("{}", &(START..START + MINUTE), 20);
+    let found = search::merge(replies(store, search::leaf, &request), 20).traces.remove(0);
+    assert_eq!((&found.root, &*found.title().unwrap().name), (&None, "resize"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

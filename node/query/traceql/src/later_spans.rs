@@ -1,0 +1,147 @@
+//! Finds the traces that have spans after the margin of a query, however long they pause.
+//!
+//! The local trace filters of the later segments rule out nearly all traces, so few pages are read. A query on recent data has
+//! no later spans to test.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use foldhash::HashSet;
+use oteld_columnar::index::trace_id_hash;
+use oteld_columnar::model::Signal;
+use oteld_columnar::scan::{Deduplication, Flow, MemoryReservation, Predicate, Projection, ScanRequest};
+use oteld_query_foundation::{LeafContext, QueryError, vectorized};
+
+use super::filter::Filter;
+use super::trace_range::TraceRange;
+
+/// The most trace ids in one lookup. A scan tests no more against the filter of a segment.
+const LOOKUP_TRACES_MAX: usize = 4096;
+/// The number of candidates that are sorted together. Their lookups then share the blocks of each filter.
+const SURVEY_TRACES_MAX: usize = 1 << 17;
+/// Memory per trace id in a set, in bytes.
+const TRACE_BYTES: usize = 48;
+
+/// What a query knows about the spans after its margin.
+enum Knowledge {
+    Nothing,
+    /// So many traces were looked up one batch at a time, which suits a search that ends early.
+    Batches(usize),
+    /// All candidates were looked up.
+    Complete,
+}
+
+/// Tells which candidates of a query continue after its margin.
+pub(super) struct LaterSpans<'a> {
+    context: &'a LeafContext<'a>,
+    range: TraceRange,
+    filter: &'a Filter,
+    knowledge: Knowledge,
+    /// The traces that were found to continue.
+    traces: HashSet<[u8; 16]>,
+    memory: MemoryReservation<'a>,
+}
+
+impl<'a> LaterSpans<'a> {
+    pub(super) fn new(context: &'a LeafContext<'a>, range: TraceRange, filter: &'a Filter) -> Self {
+        let memory = context.budget.reservation();
+        LaterSpans {
+            context,
+            range,
+            filter,
+            knowledge: Knowledge::Nothing,
+            traces: HashSet::default(),
+            memory,
+        }
+    }
+
+    /// Returns whether a trace continues. It must have been passed to [`Self::look_up`].
+    pub(super) fn has(&self, trace_id: &[u8; 16]) -> bool {
+        self.traces.contains(trace_id)
+    }
+
+    /// Looks up some candidates, unless that has been done.
+    pub(super) fn look_up(&mut self, trace_ids: &[[u8; 16]]) -> Result<(), QueryError> {
+        if matches!(self.knowledge, Knowledge::Nothing) {
+            self.knowledge = if self.exist()? { Knowledge::Batches(0) } else { Knowledge::Complete };
+        }
+        let Knowledge::Batches(earlier) = self.knowledge else { return Ok(()) };
+        if earlier >= LOOKUP_TRACES_MAX {
+            self.knowledge = Knowledge::Complete;
+            return self.survey();
+        }
+        self.knowledge = Knowledge::Batches(earlier + trace_ids.len());
+        self.find(&mut trace_ids.to_vec())
+    }
+
+    /// Returns whether there may be any later spans. Reads no segment.
+    fn exist(&self) -> Result<bool, QueryError> {
+        let time = self.range.after_margin();
+        let mut exist =
+            self.context.scan.segment_counts(Signal::Traces, &self.context.scope(&time)) != (0, 0);
+        if !exist && !time.is_empty() {
+            scan_ids(self.context, &time, &Predicate::True, &mut |_| {
+                exist = true;
+                Ok(Flow::Stop)
+            })?;
+        }
+        Ok(exist)
+    }
+
+    /// Looks up all candidates in the queried range.
+    fn survey(&mut self) -> Result<(), QueryError> {
+        let LaterSpans { context, filter, .. } = *self;
+        let scope = context.scope(&self.range.queried);
+        let predicate = filter.root.predicate();
+        let request = ScanRequest {
+            deduplication: Deduplication::Off,
+            ..ScanRequest::new(Signal::Traces, &scope, &predicate)
+        };
+        let mut pending = Vec::new();
+        let mut memory = context.budget.reservation();
+        vectorized::scan(context, &request, &mut |mut batch| {
+            batch.retain(&filter.candidates(&batch, context.budget.profile())?);
+            let mut trace_ids = batch.trace_ids()?;
+            trace_ids.dedup();
+            pending.append(&mut trace_ids);
+            memory.resize(pending.len() * TRACE_BYTES)?;
+            if pending.len() >= SURVEY_TRACES_MAX.min(context.budget.memory_bytes_max() / 16 / TRACE_BYTES) {
+                self.find(&mut pending)?;
+            }
+            Ok(Flow::Continue)
+        })?;
+        self.find(&mut pending)
+    }
+
+    /// Records those of `trace_ids` that continue, and clears the list.
+    fn find(&mut self, trace_ids: &mut Vec<[u8; 16]>) -> Result<(), QueryError> {
+        trace_ids.sort_by_cached_key(trace_id_hash);
+        for chunk in trace_ids.chunks(LOOKUP_TRACES_MAX) {
+            let wanted = BTreeSet::from_iter(chunk.iter().copied());
+            let predicate = Predicate::TraceIds(wanted.clone());
+            scan_ids(self.context, &self.range.after_margin(), &predicate, &mut |found| {
+                self.traces.extend(found.into_iter().filter(|id| wanted.contains(id)));
+                self.memory.resize(self.traces.len() * TRACE_BYTES)?;
+                Ok(Flow::Continue)
+            })?;
+        }
+        trace_ids.clear();
+        Ok(())
+    }
+}
+
+/// Visits the trace ids of the spans in a time range that may satisfy `predicate`.
+fn scan_ids(
+    context: &LeafContext<'_>,
+    time_unix_nano: &Range<u64>,
+    predicate: &Predicate<'_>,
+    visit: &mut dyn FnMut(Vec<[u8; 16]>) -> Result<Flow, QueryError>,
+) -> Result<(), QueryError> {
+    let scope = context.scope(time_unix_nano);
+    let request = ScanRequest {
+        projection: Projection::KEYS,
+        deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Traces, &scope, predicate)
+    };
+    vectorized::scan(context, &request, &mut |batch| Ok(visit(batch.trace_ids()?)?))
+}
