@@ -6,7 +6,6 @@ use oteld::write::receive::Protocol;
 use oteld::write::{WriteError, WriteRequest};
 use oteld_columnar::model::identity::{request_id_of, request_id_of_key};
 use oteld_columnar::model::{Rows, Signal, Tenant};
-use oteld_ingest::admit::AdmitOptions;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::decode_protobuf;
 use oteld_ingest::identity::{Attempt, CONTENT_VARIANT, Declaration};

@@ -374,7 +374,7 @@ fn exponential_point(proto: metrics::ExponentialHistogramDataPoint) -> Decoded {
     };
     let counts =
         positive.bucket_counts.iter().chain(&negative.bucket_counts).chain([&proto.count, &proto.zero_count]);
-    let valid = fits(&positive) && fits(&negative) && are_possible(counts);
+    let valid = are_possible(counts) && fits(&positive) && fits(&negative);
     let point = Point {
         time_unix_nano: proto.time_unix_nano,
         start_time_unix_nano: proto.start_time_unix_nano,
