@@ -281,8 +281,6 @@ struct Export {
     encoding: Encoding,
     tenant: Tenant,
     idempotency_key: Option<String>,
-    /// The position of the first log record among those of the idempotency key, if the client imports a text file.
-    record_offset: Option<u32>,
     declaration: Declaration,
     remote_write: RemoteWriteOptions,
     /// Set once the request is admitted.
@@ -336,7 +334,6 @@ impl Export {
             encoding,
             tenant,
             idempotency_key,
-            record_offset: import::record_offset(&head.headers)?,
             declaration,
             remote_write: RemoteWriteOptions::default(),
             permit: None,
@@ -393,10 +390,6 @@ impl Export {
             Discard { reason: DiscardReason::InvalidItem, items: rejected, service, message }
         }));
         let mut ingested = IngestOutcome { accepted, discards, written: None };
-        let id = match (self.record_offset, decoded.rows.records_mut(Signal::Logs)) {
-            (Some(offset), Some(records)) => import::identify(records, id, offset, digest)?,
-            _ => id,
-        };
         let mut id = match times::validate(&mut decoded.rows, times, clocks)? {
             None => id,
             Some(strange) => {
