@@ -68,9 +68,6 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
-            Feature::RetentionNotices => 3,
-            Feature::StatisticsRevisions | Feature::ErasedCopies => 3,
-            Feature::LogArrayElements => 3,
             Feature::DeletionPlans
             | Feature::PartialResponseSetting
             | Feature::StatisticsZeros
@@ -86,7 +83,12 @@ impl Feature {
             | Feature::MultiTenantQueries
             | Feature::TenantWidths
             | Feature::TokenCleanup => 2,
-            Feature::ContentIdentity | Feature::EntityRefs => 3,
+            Feature::RetentionNotices
+            | Feature::StatisticsRevisions
+            | Feature::ErasedCopies
+            | Feature::LogArrayElements
+            | Feature::ContentIdentity
+            | Feature::EntityRefs => 3,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
