@@ -32,8 +32,13 @@ async fn deltas_of_one_request_and_time_are_added_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn aligned_deltas_of_separate_requests_are_added_once() {
-    // The last requests repeat the points in other batches.
-    let requests: [&[u64]; 5] = [&[50], &[22], &[5, 5], &[22, 5], &[5, 50, 5]];
-    assert_eq!(total_of(&requests, (now() / SECOND - 10) * SECOND).await, "82");
+async fn equal_aligned_deltas_of_replicas_are_all_added() {
+    let requests: [&[u64]; 5] = [&[50], &[22], &[5, 5], &[22], &[5, 5]];
+    assert_eq!(total_of(&requests, (now() / SECOND - 10) * SECOND).await, "114");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn aligned_deltas_with_a_large_value_are_added_once() {
+    let requests: [&[u64]; 2] = [&[5, 2_000_000], &[5, 5, 3_000_000]];
+    assert_eq!(total_of(&requests.repeat(2), (now() / SECOND - 10) * SECOND).await, "5000015");
 }

@@ -371,13 +371,13 @@ pub(crate) async fn stored_logs(dir: &Path, shards: std::ops::Range<u32>) -> Vec
     rows
 }
 
-/// Corrupts four bytes in the first page of the largest segment in a stopped node's store.
+/// Corrupts the first columns of the largest segment in a stopped node's store. A query verifies only those that it reads.
 pub(crate) fn corrupt_page(store: &Path) {
     let segments = std::fs::read_dir(store.join("segments")).unwrap().map(|entry| entry.unwrap().path());
     let size = |path: &PathBuf| std::fs::metadata(path).unwrap().len();
     let largest = segments.max_by_key(size).unwrap();
     let mut bytes = std::fs::read(&largest).unwrap();
-    bytes[100..104].iter_mut().for_each(|byte| *byte ^= 0xff);
+    bytes[100..500].iter_mut().for_each(|byte| *byte ^= 0xff);
     std::fs::write(largest, bytes).unwrap();
 }
 
