@@ -70,7 +70,7 @@ impl LeafClient for Leaves {
 
 fn leaves() -> Leaves {
     let mut rows = RowSet::default();
-    let lines = [("cart", 0, "level one", "7"), ("cart", 10, "error two", "8"), ("pay", 20, "three", "9")];
+    let lines = [("cart", 0, "level one", "7"), ("cart", 10, "ERROR two", "8"), ("pay", 20, "three", "9")];
     for (index, (service, second, line, user)) in lines.into_iter().enumerate() {
         let resource =
             Resource { attributes: [("service.name", service)].into_iter().collect(), ..Resource::default() };
@@ -201,7 +201,7 @@ async fn a_log_query_gives_streams_with_all_labels() {
         json!([
             {
                 "stream": {"detected_level": "error", "service_name": "cart", "user_id": "8"},
-                "values": [["1588889231000000000", "error two"]],
+                "values": [["1588889231000000000", "ERROR two"]],
             },
             {
                 "stream": {"detected_level": "unknown", "service_name": "cart", "user_id": "7"},
@@ -231,7 +231,7 @@ async fn categorized_labels_come_as_a_third_element_behind_their_flag() {
             "stream": {"service_name": "cart"},
             "values": [[
                 "1588889231000000000",
-                "error two",
+                "ERROR two",
                 {"structuredMetadata": {"detected_level": "error", "user_id": "8"}, "parsed": {"x": ""}},
             ]],
         }])
@@ -468,6 +468,6 @@ async fn patterns_are_counted_per_level_and_step() {
     let pairs =
         [("query", r#"{service_name="cart"} != "one""#), ("start", &start), ("end", &end), ("step", "1s")];
     let expected =
-        serde_json::json!([{ "pattern": "error two", "level": "error", "samples": [[BASE + 10, 1]] }]);
+        serde_json::json!([{ "pattern": "ERROR two", "level": "error", "samples": [[BASE + 10, 1]] }]);
     assert_eq!(json("patterns", &pairs).await["data"], expected);
 }
