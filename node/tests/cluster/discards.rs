@@ -65,7 +65,9 @@ async fn discards_of_all_fronts_are_counted_logged_and_shown() {
         let flat = json!({ "streams": [{ "card-QZXJKVW": "x" }] }).to_string();
         assert_eq!(send(front, "bank", PUSH, JSON, flat).await, 400);
     }
-    for (lines, status) in [(json!([[time, "a"]]), 204), (json!([[time, "a"], [time, "b"], [time]]), 400)] {
+    let first = json!([[time, "a"], [time + 2, "b"]]);
+    let overlapping = json!([[time, "a"], [time + 4, "c"], [time]]);
+    for (lines, status) in [(first, 204), (overlapping, 400)] {
         let body = json!({ "streams": [{ "stream": { "app": "card-QZXJKVW" }, "values": lines }] });
         assert_eq!(send(&two, "bank", PUSH, JSON, body.to_string()).await, status);
     }
