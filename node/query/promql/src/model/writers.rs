@@ -127,7 +127,7 @@ pub(super) struct Writers {
     /// The row of the last point of each replaced writer, and the time at which its level ends, in Unix milliseconds.
     replaced: BTreeMap<usize, i64>,
     pub doubts: Vec<(i64, Doubt)>,
-    /// The number of writers that have not missed a point since another one appeared.
+    /// The number of writers that appeared before an earlier one had missed a point.
     pub undecided: usize,
 }
 
@@ -220,23 +220,31 @@ impl Writers {
     fn extend_unconfirmed_ends(&mut self, found: &SeriesSamples<'_>, lifetimes: &[Lifetime]) {
         let times = found.times_unix_nano;
         let is_counter = is_monotonic(found.series.metric.kind);
+        let mut arrivals = BTreeSet::new();
         for (index, &Lifetime { run: lifetime, last_row }) in lifetimes.iter().enumerate() {
-            let Some(&next) = self.of_row.get(last_row + 1) else { continue };
+            cancellation_point();
             let Some(due_ms) = lifetime.due_ms() else { continue };
             let later = times[last_row..].partition_point(|time| millis(*time) < due_ms) + last_row;
             let has_missed =
                 times.get(later).is_some_and(|time| millis(*time) - lifetime.last_ms < MARGIN_MS);
             // Whether or not a counter that goes on rising has restarted, its lane has the right increase.
-            let goes_on = is_counter && step_to(found, last_row + 1).is_some_and(|step| !step.decreases());
-            let is_new = self.writers[next].start_ms() >= lifetime.last_ms;
-            if is_new && self.writers[next].first_ms < due_ms && !has_missed && !goes_on {
+            let goes_on = is_counter
+                && last_row + 1 < later
+                && step_to(found, last_row + 1).is_some_and(|step| !step.decreases());
+            if has_missed || goes_on {
+                continue;
+            }
+            // Other replicas can report before the new writer does.
+            let mut others = self.of_row[last_row + 1..later].iter().copied();
+            if let Some(new) = others.find(|other| self.writers[*other].start_ms() >= lifetime.last_ms) {
                 self.writers[index].last_ms = due_ms;
-                self.undecided += 1;
+                arrivals.insert(new);
                 // The increase of a counter is the same either way.
                 self.doubts
-                    .extend((!is_counter).then_some((self.writers[next].first_ms, Doubt::MayHaveEnded)));
+                    .extend((!is_counter).then_some((self.writers[new].first_ms, Doubt::MayHaveEnded)));
             }
         }
+        self.undecided = arrivals.len();
     }
 
     /// Returns the rows of each lane, and those of its writers that have points in a half-open range of Unix nanoseconds.

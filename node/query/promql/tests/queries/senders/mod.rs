@@ -51,9 +51,11 @@ fn truth(scenario: &Scenario, query: &str, now: f64, until: f64) -> Option<(f64,
     let processes = scenario.processes.iter().filter(|process| process.start < now);
     match query {
         GAUGE => {
-            // Only a start time that repeats distinguishes the gauges of replicas with equal resources.
-            let repeats = |process: &Process| process.exports.get(1).is_some_and(|(time, _)| *time <= until);
-            let shows_writers = scenario.has_fixed_starts() && scenario.processes.iter().any(repeats);
+            // The first points of two replicas with equal resources look like those of two short jobs.
+            let has_one_point =
+                |process: &&Process| process.exports.iter().filter(|(time, _)| *time <= until).count() == 1;
+            let shows_writers =
+                scenario.has_fixed_starts() && scenario.processes.iter().filter(has_one_point).count() < 2;
             let is_determined = scenario.has_id()
                 || scenario.gateways == Gateways::Transparent
                     && (scenario.naming != Naming::Nothing || shows_writers)
@@ -195,6 +197,12 @@ fn gateways_are_merged_in_short_ranges_too() {
     for seed in [1288, 2066, 3730, 4673] {
         check_steps(seed).unwrap();
     }
+}
+
+/// The third replica appears between two points of the first, which is not the last one to have reported.
+#[test]
+fn a_new_replica_takes_no_lane_of_a_running_one() {
+    check_truth(16_597_888_475_448_012_189).unwrap();
 }
 
 proptest! {
