@@ -48,7 +48,7 @@ const SEARCH_BYTES: usize = 128 << 10;
 const ERASED_TEXTS_MAX: usize = 50_000;
 
 /// The delays between the attempts to lift the companions.
-const LIFT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+const LIFT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(5));
 
 impl Deletions {
     /// Returns the command that adds the tombstone of a plan, and its companions.

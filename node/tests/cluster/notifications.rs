@@ -387,5 +387,6 @@ async fn erased_text_leaves_statistics_alerts_and_later_messages() {
     senders::send(&front, "traces", &[("service.name", "shop")], json!([span])).await;
     front.store(&logs("shop", [(now(), "failed user=xyzzy2".to_owned())]), Way::Grpc).await;
     receiver.message("the alert fires again", |message| message.to_string().contains("xyzzy2")).await;
+    front.expect_ctl("delete status --wait", 0, &["erased"]);
     front.shows(names, |body| body["data"] == json!(["GET /cart"])).await;
 }
