@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::ctl::{has_otelctl, single_node};
 use crate::process::until;
-use crate::send::{Front, Way, logs, metrics, now, spans};
+use crate::send::{Export, Front, Way, logs, metrics, now, spans};
 use crate::senders::SECOND;
 
 const SERVICES: u64 = 40;
@@ -16,7 +16,10 @@ async fn store(front: &Front, time: u64) {
     for number in 0..SERVICES {
         let service = &format!("service-{number}");
         let time = time + number;
-        front.store(&logs(service, [(time, "line".to_owned())]), Way::HttpProtobuf).await;
+        let Export::Logs(mut line) = logs(service, [(time, "line".to_owned())]) else { unreachable!() };
+        // With a precise observed time, the record has the same key in every cluster.
+        line.resource_logs[0].scope_logs[0].log_records[0].observed_time_unix_nano = (time + SECOND) | 1;
+        front.store(&Export::Logs(line), Way::HttpProtobuf).await;
         front.store(&metrics(service, "load", false, [(time, 1.0)]), Way::HttpProtobuf).await;
         front.store(&spans(service, time.into(), [(1, time)]), Way::HttpProtobuf).await;
     }
