@@ -171,7 +171,7 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
 }
 
 #[test]
-fn a_consumer_that_waited_has_one_call_in_the_minute_of_the_message() {
+fn waiting_consumer_has_one_call_in_the_minute_of_its_message() {
     let kafka = [("messaging.system.name", "kafka")];
     for waited_seconds in [90, 3 * 3600] {
         let waiting = |mut row: SpanRow| {
