@@ -138,8 +138,9 @@ impl ClusterState {
         let withdrawn = self.period_notices.remove(&(tenant.clone(), signal));
         let seconds = self.retention_seconds_of(&tenant, signal);
         let is_shorter = seconds > 0 && (previous_seconds == 0 || seconds < previous_seconds);
-        // Without its override, a tenant inherits a floor that an earlier default may have raised.
-        if due_unix_nano > 0 && (is_shorter || self.floor(&tenant, signal) > floor) {
+        let expired = if previous_seconds == 0 { 0 } else { floor_at(self.time_unix_nano, previous_seconds) };
+        // Without its override, a tenant inherits a floor that an earlier default may have raised further.
+        if due_unix_nano > 0 && (is_shorter || self.floor(&tenant, signal) > floor.max(expired)) {
             self.period_notices.insert((tenant, signal), PeriodNotice { previous_seconds, due_unix_nano });
         }
         Ok(if withdrawn.is_some() { Applied::Done } else { applied })
@@ -264,6 +265,16 @@ mod tests {
         cluster.set("a", Some(10), true);
         cluster.set("a", Some(10), false);
         assert_eq!((cluster.0.notices().count(), cluster.floors()[0]), (0, 992));
+    }
+
+    #[test]
+    fn undone_override_needs_no_notice_for_what_the_default_has_expired() {
+        let mut cluster = Cluster::new();
+        cluster.set("", Some(100), false);
+        cluster.set("a", Some(10), true);
+        cluster.wait(2 * HOUR);
+        cluster.set("a", None, true);
+        assert_eq!((cluster.0.notices().count(), cluster.floors()[0]), (0, 902));
     }
 
     #[test]
