@@ -8,7 +8,7 @@ use oteld_env::clock::SIMULATION_EPOCH_NANOS;
 use oteld_env::disk::SimDisk;
 use oteld_env::{Clock, Random, WorkQueue};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
@@ -29,11 +29,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct MessageCounter(Arc<AtomicU64>);
 
 impl MessageCounter {
-    /// Returns the number of messages sent while `work` runs, and its duration.
+    /// Returns the number of messages sent while `work` runs, and its duration. That is rounded up to whole seconds,
+    /// because the nodes renew their leases in one burst per second.
     async fn measure(&self, work: impl Future) -> (f64, Duration) {
         let before = self.0.load(Ordering::Relaxed);
         let begun = Instant::now();
         work.await;
+        sleep_until(begun + Duration::from_secs(begun.elapsed().as_secs_f64().ceil() as u64)).await;
         ((self.0.load(Ordering::Relaxed) - before) as f64, begun.elapsed())
     }
 }
@@ -101,7 +103,7 @@ fn messages_per_request(nodes: u32, writers: u32, spans: u64) -> f64 {
         let env = env_of(1, "client", 0, no_disk, Clock::simulated(), WorkQueue::default());
         until_ready(&env, &targets, TIMEOUT).await?;
         sleep(Duration::from_secs(3)).await;
-        let (idle, idle_time) = counter.measure(sleep(Duration::from_secs(6))).await;
+        let (idle, idle_time) = counter.measure(sleep(Duration::from_millis(5_500))).await;
         let pool = Pool::new(env, targets.access.clone());
         let mut writes = JoinSet::new();
         for writer in 0..writers {
