@@ -15,11 +15,10 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::instants::millis;
-use super::newcomers::{Newcomer, metric_hash, resource_hash};
+use super::newcomers::{Newcomer, metric_hash, resource_hash, stream_hash};
 use super::runs::SIMULTANEOUS_MS;
 use super::{MARGIN_NANOS, is_delta};
 use crate::Windows;
-use crate::series_labels::stream_of;
 use crate::translate::has_own_instance;
 
 /// The points of one export are at most this far apart.
@@ -207,8 +206,8 @@ impl Search<'_> {
             evidence.old.extend(affected);
         }
         let by_stream = self.newcomers.iter().into_group_map_by(|newcomer| newcomer.stream);
-        self.scan(&|series| by_stream.contains_key(&stream_of(series)), &mut |found| {
-            for newcomer in by_stream.get(&stream_of(found.series)).into_iter().flatten() {
+        self.scan(&|series| by_stream.contains_key(&stream_hash(series)), &mut |found| {
+            for newcomer in by_stream.get(&stream_hash(found.series)).into_iter().flatten() {
                 let earlier = found.within(&inquiry.times(newcomer));
                 if earlier
                     .is_some_and(|points| points.start_times_unix_nano.contains(&newcomer.start_unix_nano))

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oteld_columnar::model::identity::stream_id;
+use oteld_columnar::model::identity::{series_id, stream_id};
 use oteld_columnar::model::{Resource, Scope, Series, Tenant};
 use oteld_query_foundation::leaf::Merge;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::evidence::{Evidence, Inquiry, Question};
 use super::instants::millis;
-use crate::series_labels::stream_of;
 use crate::{SamplesReply, SamplesRequest, Selector};
 
 /// The first point that a writer sent of a stored series. The hashes are equal on all nodes.
@@ -29,6 +28,7 @@ pub struct Newcomer {
     pub(super) start_unix_nano: u64,
     /// The [`metric_hash`].
     pub(super) metric: u64,
+    /// The [`stream_hash`].
     pub(super) stream: u64,
 }
 
@@ -42,7 +42,7 @@ impl Newcomer {
             time_unix_nano,
             start_unix_nano,
             metric: metric_hash(series),
-            stream: stream_of(series),
+            stream: stream_hash(series),
         }
     }
 }
@@ -53,6 +53,12 @@ pub(super) fn resource_hash(resource: &Resource) -> u64 {
 
 pub(super) fn metric_hash(series: &Series) -> u64 {
     xxh3_64(series.metric.name.as_bytes())
+}
+
+/// Identifies a series without the details of its scope, which gateways can change.
+pub(super) fn stream_hash(series: &Series) -> u64 {
+    let scope = Scope { name: series.scope.name.clone(), ..Scope::default() };
+    series_id(&Tenant::default(), &series.resource, &scope, &series.metric, &series.attributes).0 as u64
 }
 
 /// The time of the last export that lacked each newcomer, in Unix milliseconds.

@@ -205,6 +205,12 @@ fn a_new_replica_takes_no_lane_of_a_running_one() {
     check_truth(16_597_888_475_448_012_189).unwrap();
 }
 
+/// An export is retried through a gateway that has not seen the counter `failures` before.
+#[test]
+fn first_errors_count_once_behind_gateways() {
+    check_truth(6_638_210_035_457_671_334).unwrap();
+}
+
 proptest! {
     #![proptest_config(config())]
 
