@@ -1,6 +1,6 @@
 //! Replaces the stored points of a minute with those of a later computation, even if these count less.
 //!
-//! Of two points with one series and time, a store keeps that of the greater [`Revision`], and then the greater count. A
+//! Of two points with one series and time, a store keeps that of the greater revision, and then the greater count. A
 //! writer reads the [`StoredPoints`] before it computes their minutes, so a greater revision always stems from later rows.
 //! A series that has vanished from a minute gets a count of zero.
 
