@@ -27,8 +27,8 @@ pub struct StoreOptions {
     /// Maximum number of flushed WAL files retained. Every flush starts a new file, however small.
     pub wal_retention_files: usize,
     /// Size in bytes above which the active memtable is flushed. During a flush, appends are delayed when all memtables
-    /// together exceed 1.5 times this size, and rejected at twice this size. Memtables with only log records are
-    /// flushed and delayed as if the size were a quarter, down to 64 MiB.
+    /// together exceed 1.5 times this size, and rejected at twice this size. Memtables with few points are
+    /// flushed and delayed at a lower size, which `memtable::flush_threshold` derives from this one.
     pub memtable_bytes_max: u64,
     /// Number of event-time windows above which the active memtable is flushed; each window becomes a file.
     /// Appends are rejected when all memtables together exceed twice this number.

@@ -9,6 +9,7 @@ mod log_position;
 pub mod rollup;
 pub mod internal_tenant;
 pub mod policy;
+pub mod record_uid;
 pub mod sampling;
 mod search;
 pub mod tombstone;

@@ -7,7 +7,7 @@ use super::chunk_table::{self, ChunkColumn};
 use super::record_chunk::{RecordChunk, schema_of, values};
 use super::record_columns::RecordColumns;
 use super::{OpenPage, PageColumns, Projection, logs, spans};
-use crate::column::{ChunkPosition, Effort, Scalar, Selection, retain_by_mask};
+use crate::column::{ChunkPosition, Effort, Selection, retain_by_mask};
 use crate::model::{RequestId, Rows, Signal, Stream};
 
 /// A sequence of rows of a [`RecordChunk`]. Clones and selections share the chunk.
@@ -95,11 +95,6 @@ impl Records {
             let row = *row as usize;
             SpanKey { trace_id: trace_ids[row], span_id: span_ids[row][0], kind: kinds[row] as u8 }
         })
-    }
-
-    pub fn log_body(&self, index: usize) -> Scalar<'_> {
-        let (code, cell) = values!(self.chunk.table, logs::BODY, Bodies)[self.row(index)];
-        self.chunk.heap.get(code, cell)
     }
 
     pub fn span_name(&self, index: usize) -> &str {

@@ -6,6 +6,7 @@ use oteld_columnar::column::Scalar;
 use oteld_columnar::column::canonical::value_bytes;
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
 use oteld_columnar::page::{LogCells, RecordBuilder, Records};
+use oteld_types::record_uid::{IMPORT_UID_PREFIX, UID_ATTRIBUTE};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
@@ -15,9 +16,6 @@ use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder, unknown};
 use crate::identity::{FINGERPRINT_BYTES, Fingerprint, Notes};
-
-/// The attribute by which a sender declares that equal records are copies (OpenTelemetry semantic conventions).
-const UID_ATTRIBUTE: &str = "log.record.uid";
 
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
 /// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request.
@@ -78,7 +76,7 @@ fn remove_import_uid(builder: &RecordBuilder, record: &mut LogCells) {
     record.attributes.retain(|attribute| {
         let (key, value) = builder.attribute(*attribute);
         key != UID_ATTRIBUTE
-            || !matches!(builder.value(value), Scalar::Text(uid) if uid.starts_with("otelctl-import:"))
+            || !matches!(builder.value(value), Scalar::Text(uid) if uid.starts_with(IMPORT_UID_PREFIX))
     });
 }
 

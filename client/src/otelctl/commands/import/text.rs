@@ -8,6 +8,7 @@ use std::ops::{Range, RangeInclusive};
 
 use oteld_client::import::ImportRequest;
 use oteld_types::Signal;
+use oteld_types::record_uid::{IMPORT_UID_PREFIX, UID_ATTRIBUTE};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
@@ -28,11 +29,6 @@ const DISORDER_NANOS_MAX: u64 = 300_000_000_000;
 
 /// An error shows this much of a cell.
 const SHOWN_CHARS_MAX: usize = 40;
-
-/// The server stores a record once per value of this attribute and content.
-const UID_ATTRIBUTE: &str = "log.record.uid";
-/// The server does not store a uid with this prefix, which would make each record a series of its own in LogQL.
-const UID_PREFIX: &str = "otelctl-import:";
 
 pub(super) const NO_TIMESTAMP: &str = "the line has no recognized timestamp, and gets the time of its neighbour; --time-format describes other formats";
 
@@ -203,7 +199,9 @@ impl TextBatch {
             Identity::Own(id) => xxh3_128(id.as_bytes()),
         };
         let mut attributes = record.attributes.clone();
-        attributes.entry(UID_ATTRIBUTE.to_owned()).or_insert_with(|| format!("{UID_PREFIX}{hash:032x}"));
+        attributes
+            .entry(UID_ATTRIBUTE.to_owned())
+            .or_insert_with(|| format!("{IMPORT_UID_PREFIX}{hash:032x}"));
         let attributes = key_values(&attributes);
         let body = Value::from(body);
         let json = format!(
