@@ -21,14 +21,14 @@ pub mod write;
 pub mod read;
 mod jobs;
 pub mod derived;
-pub mod ruler;
 pub mod moves;
+pub mod gatherer;
 pub mod admin;
 mod deletion;
 mod usage;
 mod doctor;
 mod edit;
-mod alerting;
+pub mod alerting;
 mod mcp;
 mod console;
 

@@ -25,11 +25,10 @@ use oteld_rpc::jobs::Job;
 
 use crate::admin::access::check_tenant;
 use crate::admin::forecast::daily_growth_bytes;
-use crate::admin::gather::Gatherer;
 use crate::admin::notices;
 use crate::admin::time::format_time;
-use crate::admin::topology::AdminError;
 use crate::auth::{AuditDetail, AuditLog};
+use crate::gatherer::{AdminError, Gatherer};
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute::run_merged;

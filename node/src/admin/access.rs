@@ -16,10 +16,9 @@ use oteld_cluster::state::ClusterState;
 use oteld_query::{Limits, Restriction};
 use oteld_types::policy::{Grant, HashKey, TENANT_SEPARATOR, Token, TokenId};
 
-use super::gather::Gatherer;
 use super::http::ApiResult;
-use super::topology::AdminError;
 use crate::auth::AuditDetail;
+use crate::gatherer::{AdminError, Gatherer};
 use crate::tenancy::{TENANT_LENGTH_MAX, TenantView, parse_tenant, parse_tenants};
 
 pub(super) fn router() -> Router<Gatherer> {

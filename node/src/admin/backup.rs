@@ -26,9 +26,9 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::gather::Gatherer;
-use super::topology::{AdminError, name_of};
+use super::topology::name_of;
 use super::verdict::{ClusterReport, layouts};
+use crate::gatherer::{AdminError, Gatherer};
 use crate::peers::envelope::{envelope, epoch_with_config};
 
 /// Timeout for a store to catch up, flush and return a snapshot.

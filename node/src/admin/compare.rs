@@ -12,7 +12,7 @@ use oteld_types::{ClusterId, ReplicaId};
 use thiserror::Error;
 use tokio::time::timeout;
 
-use super::gather::Gatherer;
+use crate::gatherer::Gatherer;
 use crate::peers::call::CallError;
 use crate::peers::envelope::{envelope, epoch_with_config};
 

@@ -13,8 +13,8 @@ use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
 
 use super::time::format_time;
-use super::topology::AdminError;
 use super::verdict::ClusterReport;
+use crate::gatherer::AdminError;
 
 /// How many tenants a message lists.
 const LISTED_MAX: usize = 10;

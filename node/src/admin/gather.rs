@@ -1,57 +1,23 @@
 //! Collects the status of every node to serve an admin API request.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use oteld_api::admin::{MetaMember, MetaRole, MetaStatus};
-use oteld_cluster::handle::{MetaHandle, Status};
+use oteld_cluster::handle::Status;
 use oteld_cluster::state::{ClusterState, Node};
-use oteld_env::Env;
 use oteld_types::NodeId;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::verdict::ClusterReport;
-use crate::metadata_sync::MetadataSync;
-use crate::peers::connections::Peers;
-use crate::peers::failure_detector::Unreachable;
-use crate::peers::own_status::{OwnStatus, OwnStatusSource};
+use crate::gatherer::Gatherer;
+use crate::peers::own_status::OwnStatus;
 
 /// Timeout for fetching one node's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Gathers the status of the cluster. Cheap to clone.
-#[derive(Clone)]
-pub struct Gatherer {
-    pub(super) env: Env,
-    pub(crate) own_name: Arc<str>,
-    pub(crate) meta: MetaHandle,
-    pub(crate) sync: MetadataSync,
-    pub(super) peers: Peers,
-    /// The time from the announcement that a change will delete data to that deletion.
-    pub(crate) notice: Duration,
-    own: OwnStatusSource,
-    unreachable: watch::Receiver<Unreachable>,
-}
-
 impl Gatherer {
-    /// Creates a cluster status collector. `unreachable` comes from the failure detector, and identifies
-    /// missing nodes even before the cluster has formed.
-    pub fn new(
-        env: &Env,
-        meta: MetaHandle,
-        sync: MetadataSync,
-        peers: Peers,
-        own: OwnStatusSource,
-        unreachable: watch::Receiver<Unreachable>,
-        notice: Duration,
-    ) -> Self {
-        let own_name = own.name.as_str().into();
-        Gatherer { env: env.clone(), own_name, meta, sync, peers, notice, own, unreachable }
-    }
-
     /// Fetches the status of all nodes concurrently. A node that times out counts as unreachable.
     pub async fn gather(&self) -> ClusterReport {
         let state = self.meta.state();

@@ -6,8 +6,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use oteld_api::admin::backup::{
@@ -21,16 +19,16 @@ use oteld_api::admin::sampling::{ChangeSampling, SAMPLING_PATH, SamplingStatus};
 use oteld_api::admin::{
     AcceptLoss, CLUSTER_STATUS_PATH, COMPARE_PATH, CONFIRM_TIME_PATH, ChangeNode, ChangeRebalance,
     ChangeReplicas, ChangeResponse, ChangeRetention, ChangeShardCount, ClusterStatus, CompareParameters,
-    ConfirmTime, ErrorBody, LAYOUTS_PATH, LOSSES_PATH, LostShard, MoveShard, NODES_PATH, NodeStatus,
-    ORPHANS_PATH, OrphanedObjects, REBALANCE_PATH, RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH,
-    RebalanceStatus, RecoverMeta, RetentionStatus, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardLayout,
-    ShardStatus, StorageStatus,
+    ConfirmTime, LAYOUTS_PATH, LOSSES_PATH, LostShard, MoveShard, NODES_PATH, NodeStatus, ORPHANS_PATH,
+    OrphanedObjects, REBALANCE_PATH, RECOVERY_PATH, REPLICAS_PATH, RETENTION_PATH, RebalanceStatus,
+    RecoverMeta, RetentionStatus, SHARDS_PATH, STORAGE_PATH, ShardComparison, ShardLayout, ShardStatus,
+    StorageStatus,
 };
 use oteld_types::Shard;
 
-use super::gather::Gatherer;
-use super::topology::{self, AdminError};
+use super::topology;
 use super::verdict;
+use crate::gatherer::{AdminError, Gatherer};
 
 /// Default minimum age of the rows in a replica comparison. Newer rows may still be replicating.
 const COMPARE_AGE_MIN: Duration = Duration::from_secs(60);
@@ -48,7 +46,6 @@ pub fn status_router(gatherer: Gatherer) -> Router {
 /// Returns the other admin API routes: replica comparison, topology changes, settings, access policies and backups.
 pub fn router(gatherer: Gatherer) -> Router {
     super::access::router()
-        .merge(super::rules::router())
         .merge(super::backup_settings::export_router())
         .route(COMPARE_PATH, get(compare))
         .route(&format!("{NODES_PATH}/{{name}}"), post(change_node))
@@ -87,24 +84,6 @@ async fn shards(State(gatherer): State<Gatherer>) -> Json<Vec<ShardStatus>> {
 }
 
 pub(super) type ApiResult<T> = Result<Json<T>, AdminError>;
-
-impl From<JsonRejection> for AdminError {
-    fn from(error: JsonRejection) -> Self {
-        AdminError::Invalid(error.body_text())
-    }
-}
-
-impl IntoResponse for AdminError {
-    fn into_response(self) -> Response {
-        let status = match self {
-            AdminError::Invalid(_) => StatusCode::BAD_REQUEST,
-            AdminError::NotFound(_) => StatusCode::NOT_FOUND,
-            AdminError::Conflict(_) => StatusCode::CONFLICT,
-            AdminError::Unavailable(_) | AdminError::NoResponse(_) => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        (status, Json(ErrorBody { error: self.to_string() })).into_response()
-    }
-}
 
 async fn change_node(
     State(gatherer): State<Gatherer>,

@@ -1,7 +1,7 @@
 //! The admin API used by `otelctl`. The client crate defines its request and response types.
 
 pub mod http;
-pub mod gather;
+mod gather;
 pub(crate) mod access;
 mod objects;
 mod membership;
@@ -15,7 +15,6 @@ mod expiry;
 pub(crate) mod notices;
 mod settings;
 mod rollups;
-pub mod rules;
 pub mod sampling;
 pub mod backup;
 pub mod backup_settings;

@@ -5,10 +5,9 @@ use oteld_cluster::state::{ClusterState, Feature, Notice, NoticeCause};
 use oteld_types::Signal;
 
 use super::expiry::describe_data;
-use super::gather::Gatherer;
 use super::time::format_time;
-use super::topology::AdminError;
 use super::verdict::ClusterReport;
+use crate::gatherer::{AdminError, Gatherer};
 
 impl Gatherer {
     /// Returns when a notice ends that begins now, in Unix nanoseconds.

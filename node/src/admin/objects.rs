@@ -18,9 +18,9 @@ use oteld_types::{NodeId, Shard, Signal, Window};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::gather::Gatherer;
 use super::orphans::storage_nodes;
-use super::topology::{AdminError, name_of};
+use super::topology::name_of;
+use crate::gatherer::{AdminError, Gatherer};
 use crate::peers::envelope::envelope;
 
 /// Timeout for a node to report its references, which needs no object store.

@@ -11,9 +11,8 @@ use oteld_rpc::node::{ObjectsRequest, ReplicaObjects};
 use oteld_types::{NodeId, ReplicaId};
 use tokio::time::timeout;
 
-use super::gather::Gatherer;
-use super::topology::AdminError;
 use super::verdict;
+use crate::gatherer::{AdminError, Gatherer};
 use crate::peers::envelope::{envelope, replica_bytes, replica_of};
 
 /// Timeout for a node to list the object store or delete a batch of objects.

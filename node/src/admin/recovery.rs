@@ -12,8 +12,8 @@ use oteld_rpc::node::MetadataRequest;
 use oteld_types::{NodeId, ReplicaId};
 use tokio::time::timeout;
 
-use super::gather::Gatherer;
-use super::topology::{AdminError, find, name_of};
+use super::topology::{find, name_of};
+use crate::gatherer::{AdminError, Gatherer};
 use crate::peers::envelope::replica_of;
 
 /// Timeout for fetching a node's copy of the metadata.

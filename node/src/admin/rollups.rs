@@ -11,7 +11,7 @@ use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
 
 use super::settings::PeriodChange;
-use super::topology::AdminError;
+use crate::gatherer::AdminError;
 
 /// A day is rolled up after it has ended, so its first raw points must be retained for longer than a day.
 const RAW_RETENTION_SECONDS_MIN: u64 = 2 * 86_400;

@@ -9,10 +9,9 @@ use oteld_types::sampling::Policy;
 use thiserror::Error;
 
 use super::access::check_tenant;
-use super::gather::Gatherer;
 use super::notices;
-use super::topology::AdminError;
 use super::verdict::ClusterReport;
+use crate::gatherer::{AdminError, Gatherer};
 
 /// A change of head sampling applies to the spans that start this much later. By then, every front should know of it.
 pub const CHANGE_DELAY_NANOS: u64 = 2_000_000_000;

@@ -14,10 +14,9 @@ use oteld_types::{Signal, Window};
 
 use super::access::check_tenant;
 use super::expiry::{Expiry, StoredRows, stored_rows};
-use super::gather::Gatherer;
 use super::time::format_time;
-use super::topology::AdminError;
 use super::{notices, rollups};
+use crate::gatherer::{AdminError, Gatherer};
 
 /// Maximum replication factor.
 const REPLICAS_MAX: u32 = 7;

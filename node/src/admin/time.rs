@@ -7,9 +7,8 @@ use oteld_cluster::retention::agreed_time;
 use oteld_cluster::state::NodeState;
 use tokio::time::{Instant, sleep};
 
-use super::gather::Gatherer;
-use super::topology::AdminError;
 use super::verdict::ClusterReport;
+use crate::gatherer::{AdminError, Gatherer};
 
 /// How long a front waits for a majority of the clocks, and how often it asks for them.
 const CLOCKS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use oteld_api::admin::{
     RebalanceStatus,
 };
 use oteld_cluster::balance::Weights;
-use oteld_cluster::command::{Command, Rejected};
+use oteld_cluster::command::Command;
 use oteld_cluster::dead_nodes::{cannot_drain, cannot_lose};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::loss::{self, lost_shards};
@@ -17,12 +17,10 @@ use oteld_cluster::rebalance::{Plan, Rebalance, voluntary_moves};
 use oteld_cluster::shard_map::Member;
 use oteld_cluster::state::{ClusterState, Node, NodeState, ShardEntry};
 use oteld_types::{MoveId, NodeId, Shard};
-use thiserror::Error;
 use tokio::time::timeout;
 
-use super::gather::Gatherer;
 use super::verdict::ClusterReport;
-use crate::metadata_sync::NotSpread;
+use crate::gatherer::{AdminError, Gatherer};
 
 /// Maximum attempts to commit `otelctl shards accept-loss` for a shard whose configuration changes
 /// concurrently.
@@ -31,50 +29,7 @@ const ACCEPT_TRIES: u32 = 5;
 /// Time allowed for the meta leader to advance the cluster time, and with it the retention floors.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Error of an admin request; the variant determines the HTTP status.
-#[derive(Debug, Error, PartialEq, Eq)]
-pub enum AdminError {
-    #[error("{0}")]
-    Invalid(String),
-    #[error("{0}")]
-    NotFound(String),
-    #[error("{0}")]
-    Conflict(String),
-    #[error("the meta group is unavailable: {0}")]
-    Unavailable(String),
-    #[error("{0}")]
-    NoResponse(String),
-}
-
-impl From<NotSpread> for AdminError {
-    fn from(error: NotSpread) -> Self {
-        AdminError::NoResponse(error.to_string())
-    }
-}
-
-impl From<ProposeError> for AdminError {
-    fn from(error: ProposeError) -> Self {
-        match error {
-            ProposeError::Rejected(rejected @ (Rejected::NoSuchNode(_) | Rejected::NoSuchShard(_))) => {
-                AdminError::NotFound(rejected.to_string())
-            }
-            ProposeError::Rejected(rejected @ Rejected::FeatureDisabled { .. }) => {
-                AdminError::Conflict(rejected.to_string())
-            }
-            ProposeError::Rejected(rejected) => AdminError::Conflict(format!(
-                "{rejected}; the metadata changed concurrently, retry the request"
-            )),
-            error => AdminError::Unavailable(error.to_string()),
-        }
-    }
-}
-
 impl Gatherer {
-    /// Reads the metadata through the leader.
-    pub(crate) async fn latest_state(&self) -> Result<std::sync::Arc<ClusterState>, AdminError> {
-        self.meta.read().await.map_err(|error| AdminError::Unavailable(error.to_string()))
-    }
-
     /// Waits until the cluster time and the retention floors are up to date, unless retention is paused.
     pub(crate) async fn await_cluster_time(&self) {
         let now_unix_nano = self.env.clock.now_unix_nanos();
@@ -82,36 +37,6 @@ impl Gatherer {
             |state: &ClusterState| state.time_unix_nano >= now_unix_nano || !state.is_time_due(now_unix_nano);
         let mut states = self.meta.watch();
         _ = timeout(CLUSTER_TIME_TIMEOUT, states.wait_for(|state| is_current(state))).await;
-    }
-
-    /// Commits a metadata command and waits until this node's copy of the metadata reflects it. The client's
-    /// next status request to this node then sees the change.
-    pub(crate) async fn commit(&self, command: Command) -> Result<(), AdminError> {
-        self.meta.propose(command).await?;
-        self.latest_state().await.map(drop)
-    }
-
-    /// Commits the compare-and-set command that `build` derives from the latest metadata, and returns the value that
-    /// `build` returned with it. Builds the command again if a concurrent change made its comparison fail.
-    pub(crate) async fn update<T>(
-        &self,
-        build: impl Fn(&ClusterState) -> Result<(Command, T), AdminError>,
-    ) -> Result<T, AdminError> {
-        loop {
-            let (command, value) = build(&*self.latest_state().await?)?;
-            match self.meta.propose(command).await {
-                Ok(_) => {
-                    // The change is committed, so a failure to refresh this node's copy must not withhold `value`.
-                    _ = self.latest_state().await;
-                    return Ok(value);
-                }
-                Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
-                Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
-                    return Err(AdminError::Conflict(reason));
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
     }
 
     pub(super) async fn change_node(

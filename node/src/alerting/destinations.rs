@@ -11,11 +11,11 @@ use oteld_cluster::state::{AlertingKey, AlertingKind, ClusterState};
 use oteld_rules::notification::{Destination, Route};
 use reqwest::Url;
 
+use super::ruler::{kind_of, target_of, timestamp};
 use super::{Alerting, encode, invalid};
 use crate::admin::access::check_tenant;
-use crate::admin::topology::AdminError;
 use crate::edit::{check_name, tenant_of};
-use crate::ruler::{kind_of, target_of, timestamp};
+use crate::gatherer::AdminError;
 use crate::tenancy::RequestContext;
 
 /// The tenant and the name in a path.

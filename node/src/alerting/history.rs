@@ -12,9 +12,9 @@ use oteld_query::promql::{Matcher, MatrixSeries};
 use oteld_rules::notification::AlertSelector;
 use oteld_rules::{AlertState, PastEpisode, history_selectors, past_episodes};
 
+use super::ruler::{Ruler, timestamp};
 use crate::read::api::{ApiRequest, ApiResult, Context, HOUR_NANOS};
 use crate::read::execute;
-use crate::ruler::{Ruler, timestamp};
 
 pub(super) async fn list(
     Extension(ruler): Extension<Arc<Ruler>>,

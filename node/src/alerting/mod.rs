@@ -1,5 +1,9 @@
-//! The HTTP APIs of destinations, silences, SLOs and the history of alerts. `oteld_api` defines their types.
+//! Rules and alerts (`docs/design/alerts.md`). The `ruler` evaluates the rules and sends the notifications. The other
+//! modules are HTTP APIs, whose types `oteld_api` defines.
 
+pub mod ruler;
+pub(crate) mod rule_files;
+mod alert_rules;
 mod destinations;
 mod silences;
 mod slos;
@@ -13,16 +17,16 @@ use oteld_api::notifications::{
     ADMIN_DESTINATIONS_PATH, ALERT_HISTORY_PATH, DESTINATION_PATH, DESTINATIONS_PATH, SILENCE_PATH,
     SILENCES_PATH, TEST_DESTINATION_PATH,
 };
-use oteld_api::slos::SLOS_PATH;
+use oteld_api::rules::ALERT_RULE_PATH;
+use oteld_api::slos::{SLO_PATH, SLOS_PATH};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::state::{AlertingItem, AlertingKey, ClusterState};
 use serde::Serialize;
 
-use crate::admin::gather::Gatherer;
-use crate::admin::topology::AdminError;
+use self::ruler::{Catalog, Ruler};
+use crate::gatherer::{AdminError, Gatherer};
 use crate::read::leaf_client::ReadState;
-use crate::ruler::{Catalog, Ruler};
 
 /// The state of the handlers.
 #[derive(Clone)]
@@ -47,10 +51,15 @@ impl Alerting {
     }
 
     pub(crate) fn edit_router(&self) -> Router {
+        let rules = Router::new()
+            .route(ALERT_RULE_PATH, put(alert_rules::save).delete(alert_rules::delete))
+            .route(SLO_PATH, put(alert_rules::save_slo).delete(alert_rules::delete_slo))
+            .with_state(self.gatherer.clone());
         Router::new()
             .route(SILENCES_PATH, post(silences::create))
             .route(SILENCE_PATH, delete(silences::end))
             .with_state(self.clone())
+            .merge(rules)
     }
 
     pub(crate) fn admin_router(&self) -> Router {

@@ -10,10 +10,10 @@ use oteld_query::duration::prometheus_duration_ms;
 use oteld_query::promql::Labels;
 use oteld_rules::notification::{AlertSelector, RETENTION_MS, Silence};
 
+use super::ruler::timestamp;
 use super::{Alerting, encode, invalid};
-use crate::admin::topology::AdminError;
 use crate::edit::tenant_of;
-use crate::ruler::timestamp;
+use crate::gatherer::AdminError;
 use crate::tenancy::RequestContext;
 
 /// A silence must end, or the alert would be forgotten.

@@ -6,8 +6,8 @@ use oteld_api::slos::{SloStatus, Slos};
 use oteld_rules::{AlertState, Objective, RuleState};
 
 use super::{Alerting, invalid};
-use crate::admin::topology::AdminError;
 use crate::edit::tenant_of;
+use crate::gatherer::AdminError;
 use crate::tenancy::RequestContext;
 
 pub(super) async fn list(

@@ -13,8 +13,8 @@ use super::Deletions;
 use super::http::describe;
 use super::refusal::Refusal;
 use super::request::{Parameters, tenant};
-use crate::admin::topology::AdminError;
 use crate::auth::AuditDetail;
+use crate::gatherer::AdminError;
 use crate::read::{loki, prometheus};
 
 const MILLISECOND_NANOS: u64 = 1_000_000;

@@ -30,8 +30,8 @@ use tracing::debug;
 
 use super::plan::Plan;
 use super::{Deletions, lift, status};
-use crate::admin::topology::AdminError;
 use crate::admin::verdict::ClusterReport;
+use crate::gatherer::AdminError;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::TenantView;

@@ -17,8 +17,8 @@ use oteld_types::tombstone::Deletion;
 use super::plan::Plan;
 use super::request::{Parameters, tenant};
 use super::{Deletions, compatible};
-use crate::admin::topology::AdminError;
 use crate::auth::AuditDetail;
+use crate::gatherer::AdminError;
 use crate::parameters::ParameterList;
 
 /// Returns oteld's own routes, and those of Loki and Prometheus.

@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep};
 use super::copies::companions_of;
 use super::refusal::Refusal;
 use super::{Deletions, STATUS_POLL, STATUS_TIMEOUT, have_fronts_applied, status};
-use crate::admin::topology::AdminError;
 use crate::admin::verdict::ClusterReport;
+use crate::gatherer::AdminError;
 
 impl Deletions {
     /// Lifts all of `ids`, or none. Repeating the call completes an interrupted lift.

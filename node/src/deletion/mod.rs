@@ -18,9 +18,8 @@ use oteld_query::{QueryError, QueryErrorKind};
 use oteld_types::tombstone::{Tombstone, intersection};
 use tokio::time::{Instant, sleep};
 
-use crate::admin::gather::Gatherer;
-use crate::admin::topology::AdminError;
 use crate::admin::verdict::ClusterReport;
+use crate::gatherer::{AdminError, Gatherer};
 use crate::read::leaf_client::ReadState;
 pub(crate) use copies::evict_deleted_series;
 use plan::Plan;

@@ -24,7 +24,7 @@ use super::Deletions;
 use super::refusal::Refusal;
 use crate::admin::access::check_tenant;
 use crate::admin::notices::require_notices;
-use crate::admin::topology::AdminError;
+use crate::gatherer::AdminError;
 use crate::read::execute::run_merged;
 use crate::tenancy::TenantView;
 

@@ -6,7 +6,7 @@ use oteld_types::Signal;
 use thiserror::Error;
 
 use crate::admin::time::format_time;
-use crate::admin::topology::AdminError;
+use crate::gatherer::AdminError;
 
 const CONFIRM: &str =
     "narrow it, or confirm with --all (`may_select_all`, or `all=true` in the APIs of Loki and Prometheus)";

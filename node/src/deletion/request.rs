@@ -5,7 +5,7 @@ use axum::extract::{FromRequest, Request};
 use axum::http::HeaderMap;
 
 use super::refusal::Refusal;
-use crate::admin::topology::AdminError;
+use crate::gatherer::AdminError;
 use crate::parameters::{Dialect, ParameterList, is_form};
 use crate::read::restrictions::{RestrictionError, check_headers};
 use crate::tenancy::{LABEL_POLICY_HEADER, TENANT_HEADER, requested_tenant};

@@ -20,9 +20,9 @@ use tracing::warn;
 
 use self::process::{Exports, SECOND};
 use self::shop::Shop;
-use crate::admin::gather::Gatherer;
 use crate::config::Config;
 use crate::edit::save_if_absent;
+use crate::gatherer::Gatherer;
 use crate::telemetry::Transport;
 
 /// The history covers the default window and baseline of the anomaly API.

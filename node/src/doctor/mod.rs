@@ -14,7 +14,7 @@ use oteld_api::doctor::{DOCTOR_PATH, DoctorParameters, DoctorReport, Finding, Pr
 use oteld_query::analysis::doctor::{DoctorRequest, Examination, Fault, Symptom};
 
 use self::remedies::LastHop;
-use crate::admin::gather::Gatherer;
+use crate::gatherer::Gatherer;
 use crate::read::api::{ApiRequest, ApiResult, MINUTE_NANOS, respond, timestamp};
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::{QueryOutcome, ReadState};

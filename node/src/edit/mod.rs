@@ -1,20 +1,16 @@
-//! The changes that the users of a tenant can make with the scope `edit`: saved views, boards, alerting rules and SLOs
+//! The changes that the users of a tenant can make with the scope `edit`: saved views and boards
 //! (`docs/design/tools.md`).
 
-mod alert_rules;
 mod saved;
 
 use axum::Router;
 use axum::extract::{FromRequestParts, Path};
 use axum::routing::{get, put};
 use http::request::Parts;
-use oteld_api::rules::ALERT_RULE_PATH;
 use oteld_api::saved::{SAVED_ITEM_PATH, SAVED_PATH};
-use oteld_api::slos::SLO_PATH;
 
 pub(crate) use self::saved::save_if_absent;
-use crate::admin::gather::Gatherer;
-use crate::admin::topology::AdminError;
+use crate::gatherer::{AdminError, Gatherer};
 use crate::tenancy::RequestContext;
 
 const NAME_BYTES_MAX: usize = 100;
@@ -26,11 +22,7 @@ pub(crate) fn read_router(gatherer: Gatherer) -> Router {
 
 /// Returns the routes for the scope `edit`.
 pub(crate) fn router(gatherer: Gatherer) -> Router {
-    Router::new()
-        .route(SAVED_ITEM_PATH, put(saved::save).delete(saved::delete))
-        .route(ALERT_RULE_PATH, put(alert_rules::save).delete(alert_rules::delete))
-        .route(SLO_PATH, put(alert_rules::save_slo).delete(alert_rules::delete_slo))
-        .with_state(gatherer)
+    Router::new().route(SAVED_ITEM_PATH, put(saved::save).delete(saved::delete)).with_state(gatherer)
 }
 
 pub(crate) fn tenant_of(context: &RequestContext) -> Result<String, AdminError> {
@@ -48,9 +40,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), AdminError> {
 }
 
 /// The item that a request changes.
-struct Item {
-    tenant: String,
-    name: String,
+pub(crate) struct Item {
+    pub tenant: String,
+    pub name: String,
 }
 
 impl<S: Sync + Send> FromRequestParts<S> for Item {

@@ -14,8 +14,7 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Item;
-use crate::admin::gather::Gatherer;
-use crate::admin::topology::AdminError;
+use crate::gatherer::{AdminError, Gatherer};
 use crate::tenancy::RequestContext;
 
 /// Boards are needed most during an outage, so a listing waits only briefly for the meta group.

@@ -7,9 +7,9 @@ use oteld_api::admin::{MetaRole, NodeState, ShardTotals, Verdict};
 use parking_lot::Mutex;
 
 use crate::admin::backup::last_backup_unix_seconds;
-use crate::admin::gather::Gatherer;
 use crate::admin::outliers::{clock_offsets_ms, slow_nodes};
 use crate::admin::verdict::{ClusterReport, cluster_status};
+use crate::gatherer::Gatherer;
 use crate::telemetry::metrics::Metric;
 
 /// Interval between refreshes. A refresh contacts every node, so scrapes use the latest result.

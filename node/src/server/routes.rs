@@ -18,10 +18,11 @@ use super::connections::{self, Connections};
 use super::front::Front;
 use super::listener::{self, ListenerTls};
 use super::{Addresses, Node, StartError, health, not_found, profiles};
-use crate::admin::gather::Gatherer;
+use crate::alerting::rule_files;
 use crate::auth::{Routes, Transport, check_hosts, sign_in, tls_required};
 use crate::cluster_view::ClusterView;
 use crate::deletion::{self, Deletions};
+use crate::gatherer::Gatherer;
 use crate::storage::service::NodeService;
 use crate::tls::Audience;
 use crate::write::receive::{
@@ -168,8 +169,10 @@ fn tenant_routes(routes: Routes, front: &Front, gatherer: &Gatherer) -> Routes {
 
 /// Adds the admin API. Some of its routes read or write rows, and so need a front.
 fn admin_routes(routes: Routes, front: Option<&Front>, gatherer: &Gatherer) -> Routes {
-    let routes = (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone())))
-        .allow(Scope::Admin, admin::http::router(gatherer.clone()));
+    let routes = (routes.allow(Scope::Monitor, admin::http::status_router(gatherer.clone()))).allow(
+        Scope::Admin,
+        admin::http::router(gatherer.clone()).merge(rule_files::router(gatherer.clone())),
+    );
     let Some(front) = front else {
         let elsewhere = Router::new()
             .route(RESTORE_PATH, post(not_found::restore_elsewhere))

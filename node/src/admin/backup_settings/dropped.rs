@@ -6,7 +6,7 @@ use oteld_types::policy::{GrantError, RedactionError};
 use oteld_types::sampling::PolicyError;
 use thiserror::Error;
 
-use crate::admin::rules::CHANGE_BYTES_MAX;
+use crate::gatherer::CHANGE_BYTES_MAX;
 
 /// The reason why a setting is dropped. Its text follows the setting's name.
 #[derive(Debug, Error)]

@@ -20,9 +20,8 @@ use oteld_cluster::handle::ProposeError;
 use oteld_types::policy::HashKey;
 
 use super::expiry::stored_rows;
-use super::gather::Gatherer;
-use super::topology::AdminError;
 use crate::auth::AuditDetail;
+use crate::gatherer::{AdminError, Gatherer};
 use plan::{Plan, Target};
 
 /// Maximum size of a restore request. It exceeds that of the most tokens and rule files that a cluster can have.

@@ -31,9 +31,8 @@ use crate::admin::access::check_tenant;
 use crate::admin::backup::{ancestor_setting, ancestors, floors};
 use crate::admin::expiry::{Expiry, StoredRows};
 use crate::admin::notices;
-use crate::admin::rules::CHANGE_BYTES_MAX;
 use crate::admin::sampling::CHANGE_DELAY_NANOS;
-use crate::admin::topology::AdminError;
+use crate::gatherer::{AdminError, CHANGE_BYTES_MAX};
 
 /// The cluster into which settings are restored.
 pub(super) struct Target {

@@ -18,8 +18,8 @@ pub(crate) use self::adaptive::AdaptiveSampling;
 pub(crate) use self::tail::TailSampling;
 use super::DataAccess;
 use super::statistics::StatisticsWriter;
-use crate::admin::gather::Gatherer;
 use crate::cluster_view::ClusterView;
+use crate::gatherer::Gatherer;
 
 /// Counters of the tasks.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::transport::DeliveryError;
-use crate::ruler::Ruler;
+use crate::alerting::ruler::Ruler;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// A message waits this long for the file of the ledgers, so that its ids survive a crash. A broken disk must not stop it.
@@ -66,7 +66,7 @@ impl Lane {
 
 impl Ruler {
     /// Delivers notifications. A cluster without destinations causes no work.
-    pub(in crate::ruler) async fn deliver(self: &Arc<Self>) {
+    pub(in crate::alerting::ruler) async fn deliver(self: &Arc<Self>) {
         // The file of the ledgers can outlive the destinations.
         let mut catalog = self.catalog.subscribe();
         if catalog.wait_for(|catalog| catalog.has_destinations() || catalog.erasure_id > 0).await.is_ok() {

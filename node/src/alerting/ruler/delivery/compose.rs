@@ -19,10 +19,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::render::{Evidence, Linked, Notification, NotifiedAlert};
 use super::transport::DeliveryError;
+use crate::alerting::ruler::links::Links;
+use crate::alerting::ruler::scheduler::Queue;
+use crate::alerting::ruler::{Ruler, timestamp};
 use crate::read::api::clues::{convert_symptom, find_clues};
-use crate::ruler::links::Links;
-use crate::ruler::scheduler::Queue;
-use crate::ruler::{Ruler, timestamp};
 use crate::tenancy::TenantView;
 
 /// A notification is late by at most this much because of its clues.
@@ -37,7 +37,7 @@ const LEAD_MS: i64 = 5 * 60_000;
 
 /// The recent clues by tenant and subject.
 #[derive(Default)]
-pub(in crate::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<CachedClues>>>);
+pub(in crate::alerting::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<CachedClues>>>);
 
 struct CachedClues {
     created: Instant,

@@ -10,10 +10,9 @@ use oteld_api::rules::{AlertRule, CONSOLE_FILE_PREFIX, ChangeRules, QueryLanguag
 use oteld_api::slos::SaveSlo;
 use serde_json::{Value, json};
 
-use super::Item;
-use crate::admin::gather::Gatherer;
-use crate::admin::topology::AdminError;
-use crate::ruler::TENANT_LABEL;
+use super::ruler::TENANT_LABEL;
+use crate::edit::Item;
+use crate::gatherer::{AdminError, Gatherer};
 
 /// The limits of a tenant do not apply to rules, so users can add none that runs more often. The metadata limits their number.
 const INTERVAL: &str = "1m";

@@ -6,8 +6,8 @@ use oteld_query::promql::Labels;
 use oteld_rules::notification::Stage;
 use serde_json::{Value, json};
 
-use crate::ruler::notify::legacy_names;
-use crate::ruler::{TENANT_LABEL, timestamp};
+use crate::alerting::ruler::notify::legacy_names;
+use crate::alerting::ruler::{TENANT_LABEL, timestamp};
 
 /// The number of alerts that a message for people describes. It only counts the others.
 const DESCRIBED_ALERTS_MAX: usize = 10;

@@ -14,23 +14,18 @@ use oteld_cluster::handle::ProposeError;
 use oteld_cluster::state::Feature;
 use oteld_rules::Language;
 
-use super::access::check_tenant;
-use super::gather::Gatherer;
-use super::http::ApiResult;
-use super::topology::AdminError;
+use crate::admin::access::check_tenant;
+use crate::gatherer::{AdminError, CHANGE_BYTES_MAX, Gatherer};
 use crate::tenancy::parse_tenants;
 
-/// Maximum compressed size of one change. A Raft log entry must replicate within a heartbeat interval.
-pub(super) const CHANGE_BYTES_MAX: usize = 256 << 10;
-
-pub(super) fn router() -> Router<Gatherer> {
-    Router::new().route(CHANGE_RULES_PATH, post(change_rules))
+pub(crate) fn router(gatherer: Gatherer) -> Router {
+    Router::new().route(CHANGE_RULES_PATH, post(change_rules)).with_state(gatherer)
 }
 
 async fn change_rules(
     State(gatherer): State<Gatherer>,
     request: Result<Json<ChangeRules>, JsonRejection>,
-) -> ApiResult<ChangeResponse> {
+) -> Result<Json<ChangeResponse>, AdminError> {
     gatherer.change_rules(request?.0).await.map(Json)
 }
 

@@ -121,7 +121,7 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    pub(in crate::ruler) fn new(env: &Env, config: &RulesConfig) -> Result<Self, ConfigError> {
+    pub(in crate::alerting::ruler) fn new(env: &Env, config: &RulesConfig) -> Result<Self, ConfigError> {
         Ok(Transport {
             env: env.clone(),
             filter: AddressFilter { allows_link_local: config.allow_link_local },

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::ruler::{Catalog, Ruler};
+use crate::alerting::ruler::{Catalog, Ruler};
 
 /// How long the ledger of a tenant without destinations is retained. It can arrive before the metadata that has them.
 const ORPHAN_RETENTION_MS: i64 = 60_000;
@@ -20,7 +20,7 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A ledger, as fronts send and save it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::ruler) struct TenantLedger {
+pub(in crate::alerting::ruler) struct TenantLedger {
     pub tenant: String,
     pub ledger: Ledger,
     /// The table's count of changes when the ledger was stored.
@@ -31,7 +31,7 @@ pub(in crate::ruler) struct TenantLedger {
 }
 
 #[derive(Default)]
-pub(in crate::ruler) struct LedgerTable {
+pub(in crate::alerting::ruler) struct LedgerTable {
     pub sequence: u64,
     /// The `erasure_id` of the latest catalog whose erasures all ledgers reflect.
     erasure_id: u64,
@@ -39,7 +39,7 @@ pub(in crate::ruler) struct LedgerTable {
 }
 
 impl LedgerTable {
-    pub(in crate::ruler) fn get(&self, tenant: &str) -> Arc<TenantLedger> {
+    pub(in crate::alerting::ruler) fn get(&self, tenant: &str) -> Arc<TenantLedger> {
         self.ledgers.get(tenant).cloned().unwrap_or_default()
     }
 
@@ -60,7 +60,7 @@ impl LedgerTable {
     }
 
     /// Returns the ledgers that were stored after `sequence`, oldest first.
-    pub(in crate::ruler) fn changes_after(&self, sequence: u64) -> Vec<Arc<TenantLedger>> {
+    pub(in crate::alerting::ruler) fn changes_after(&self, sequence: u64) -> Vec<Arc<TenantLedger>> {
         let mut changes = Vec::from_iter(self.ledgers.values().filter(|of| of.sequence > sequence).cloned());
         changes.sort_by_key(|ledger| ledger.sequence);
         changes
@@ -90,7 +90,7 @@ impl Ruler {
     }
 
     /// Applies the erasures of the current catalog to all ledgers, and has their file written again.
-    pub(in crate::ruler) fn erase_ledgers(&self, catalog: &Catalog) {
+    pub(in crate::alerting::ruler) fn erase_ledgers(&self, catalog: &Catalog) {
         for tenant in catalog.erasures.keys() {
             self.change_ledger(tenant, |_| {});
         }
@@ -105,7 +105,7 @@ impl Ruler {
         self.saved_erasure_id.load(Relaxed)
     }
 
-    pub(in crate::ruler) fn merge_ledger(&self, other: &TenantLedger) {
+    pub(in crate::alerting::ruler) fn merge_ledger(&self, other: &TenantLedger) {
         self.change_ledger(&other.tenant, |ledger| ledger.merge(&other.ledger, self.now_ms()));
     }
 
