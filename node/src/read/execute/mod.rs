@@ -40,11 +40,15 @@ pub(crate) async fn run<R: Request>(
 async fn send(
     state: &ReadState,
     tenant: &TenantView,
-    request: LeafRequest,
+    mut request: LeafRequest,
     options: LeafOptions,
 ) -> Result<LeafResponses, QueryError> {
     let splits_traces = tenant.has_several() && request.evaluates_whole_traces();
-    let mut outcome = semi_join::send(state, tenant, request, options).await?;
+    let mut outcome = if request.subqueries().iter().all(|(subquery, ..)| subquery.has_result()) {
+        state.leaf_client.query(tenant, request, options).await?
+    } else {
+        semi_join::run(state, tenant, request, options).await?
+    };
     outcome.incomplete.extend(splits_traces.then(|| PARTS_OF_TRACES.to_owned()));
     Ok(outcome)
 }

@@ -13,16 +13,13 @@ use crate::tenancy::TenantView;
 /// An id in the result of a subquery, and its serialized copy in the request.
 const BYTES_PER_ID: usize = 64;
 
-/// Sends `request` to the storage nodes, after its subqueries. All of them share the timeout.
-pub(super) async fn send(
+/// Runs the subqueries of `request`, and then the request. All of them share the timeout.
+pub(super) async fn run(
     state: &ReadState,
     tenant: &TenantView,
-    mut request: LeafRequest,
+    request: LeafRequest,
     options: LeafOptions,
 ) -> Result<LeafResponses, QueryError> {
-    if request.subqueries().iter().all(|(subquery, ..)| subquery.has_result()) {
-        return state.leaf_client.query(tenant, request, options).await;
-    }
     let execution = Execution { state, tenant, options, started: Instant::now() };
     execution.run(check(state, request).await?).await
 }
