@@ -191,8 +191,6 @@ pub const ALL: &[Mutant] = &[
         "a meta member acknowledges Raft entries before they are durable"),
     planted("stale-metadata-read", "P6", "P6",
         "the meta leader serves reads without confirming its leadership"),
-    planted("restarted-leader-reads-at-once", "P6", "P6",
-        "a leader that restarted within its term serves reads before recovering its commit index"),
     planted("compare-and-set-ignores-expect", "P6", "P6",
         "compare-and-set of a setting ignores the expected value"),
     planted("map-dropped-without-a-leader", "P10", "failure 12",

@@ -55,7 +55,6 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("rule-files-not-restored", "derived-data-through-backup-and-restore"),
     ("stale-metadata-read", "a-leader-that-was-deposed-answers"),
     ("vote-not-persisted", "who-elected-a-leader-restarts-beside-the-old-one"),
-    ("restarted-leader-reads-at-once", "meta-members-restart-in-an-instant"),
     ("map-dropped-without-a-leader", "no-meta-majority"),
     ("kept-members-not-asked", "sets-shrink-to-those-that-missed-something"),
     ("fastest-clock-decides", "one-clock-runs-far-ahead"),

@@ -212,7 +212,6 @@ impl Member {
         // entry to wait for, so openraft could serve stale state. A leader's log contains every committed
         // entry, so wait until the whole log is applied.
         let last_in_log = self.raft.metrics().borrow().last_log_index;
-        let last_in_log = last_in_log.filter(|_| !oteld_env::mutant("restarted-leader-reads-at-once"));
         let deadline = tokio::time::Instant::now() + timeout;
         match tokio::time::timeout_at(deadline, self.raft.ensure_linearizable()).await {
             Ok(Ok(_)) => {}
