@@ -84,12 +84,38 @@ const SPREAD: u64 = 4;
 /// The low half of a content id, except for the bits that select the shard.
 const CONTENT_MARKER: u64 = u64::from_be_bytes(*b"content\0");
 
+/// Spreads close times over all 64 bits (Fibonacci hashing).
+const TIME_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
 impl RequestId {
     /// Returns the id of a log record that is identified by its content instead of its request
-    /// (`docs/design/ingest.md`). `hash` must cover the record's stream and time. The shard of a stream's records
+    /// (`docs/design/ingest.md`). `hash` must cover the record's stream. The shard of a stream's records
     /// changes about every 4 s of event time.
     pub fn of_content(hash: u64, time_unix_nano: u64) -> Self {
         RequestId((u128::from(hash) << 64) | u128::from(CONTENT_MARKER + (time_unix_nano >> 32) % SPREAD))
+    }
+
+    /// Returns the id of a log record that its stream, its two times and its ordinal identify. Many records share this
+    /// id, so it takes no space, and [`RequestId::resolve`] tells them apart.
+    pub fn of_times(time_unix_nano: u64) -> Self {
+        RequestId::of_content(0, time_unix_nano)
+    }
+
+    /// Returns whether this is an id from [`RequestId::of_times`].
+    #[inline]
+    pub fn is_of_times(self) -> bool {
+        self.content_hash() == Some(0)
+    }
+
+    /// Returns the id in the deduplication key of a log record that stores this id. The records of one stream and
+    /// effective time then sort by their observed times, which keeps the order in which they compress best.
+    #[inline]
+    pub fn resolve(self, stream: StreamId, time_unix_nano: u64, observed_unix_nano: u64) -> Self {
+        if !self.is_of_times() {
+            return self;
+        }
+        let base = (stream.0 as u64).wrapping_add(time_unix_nano.wrapping_mul(TIME_MULTIPLIER));
+        RequestId::of_content(base.wrapping_add(observed_unix_nano), time_unix_nano)
     }
 
     /// Returns the hash that was passed to [`RequestId::of_content`]; `None` for the id of a request.

@@ -19,9 +19,9 @@ pub struct MetricRow<S = Arc<Series>> {
     pub point: Point,
 }
 
-/// A log record and its stream. The deduplication key is (request id, ordinal in the request). A record that can be
-/// recognized in other requests has [`RequestId::of_content`] instead, and its ordinal among the records of the request
-/// that share that id (PROTOCOL, F4).
+/// A log record and its stream. The deduplication key is (effective time, [`LogRow::id`], ordinal). The ordinal is the
+/// record's index in its request, unless the record can be recognized in other requests (PROTOCOL, F4). It then has
+/// [`RequestId::of_content`] or [`RequestId::of_times`], and an ordinal that does not depend on the request either.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogRow {
     pub stream: Arc<Stream>,
@@ -49,6 +49,12 @@ impl MetricRow {
 }
 
 impl LogRow {
+    /// Returns the id in the row's deduplication key.
+    pub fn id(&self) -> RequestId {
+        let LogRow { stream, request, record, .. } = self;
+        request.resolve(stream.id, record.effective_time_unix_nano(), record.observed_time_unix_nano)
+    }
+
     /// Estimates the row's memory usage in bytes, excluding the shared stream.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()

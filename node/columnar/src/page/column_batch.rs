@@ -484,11 +484,27 @@ impl<'a> ColumnBatch<'a> {
         Ok(ids.into_iter().map(|id| RequestId(u128::from_be_bytes(id))).collect())
     }
 
-    /// Returns the deduplication keys of log records: request id and position in the request.
+    /// Returns the deduplication keys of log records: [`LogRow::id`] and the ordinal.
     pub fn record_keys(&self) -> Result<impl Iterator<Item = (RequestId, u32)> + use<>, FormatError> {
         let requests = self.ids(logs::REQUEST, self.positions())?.into_iter();
+        let mut requests = Vec::from_iter(requests.map(|id| RequestId(u128::from_be_bytes(id))));
+        if requests.iter().any(|id| id.is_of_times()) {
+            let StreamColumn { streams, indices, .. } = self.streams()?;
+            let times = self.times()?.iter().zip(self.observed_times()?);
+            for ((id, stream), (time, observed)) in requests.iter_mut().zip(indices.iter()).zip(times) {
+                *id = id.resolve(streams[*stream as usize].id, *time, observed);
+            }
+        }
         let ordinals = self.integers(logs::ORDINAL)?.into_iter().map(|ordinal| ordinal as u32);
-        Ok(requests.map(|id| RequestId(u128::from_be_bytes(id))).zip(ordinals))
+        Ok(requests.into_iter().zip(ordinals))
+    }
+
+    fn observed_times(&self) -> Result<Vec<u64>, FormatError> {
+        let Some(mut reader) = self.page.column(logs::OBSERVED_DELAY)? else {
+            return Ok(self.integers(logs::OBSERVED_TIME)?.into_iter().map(|time| time as u64).collect());
+        };
+        let delays = gather::integers(&mut reader, self.positions())?;
+        Ok(self.times()?.iter().zip(delays).map(|(time, delay)| time.wrapping_add(delay as u64)).collect())
     }
 
     /// Returns the length of each log body in bytes; `None` if the page does not record it.

@@ -29,7 +29,7 @@ pub(super) const BODY_LENGTH: Column = Column::first(15);
 pub(super) const ARRIVAL: Column = Column::first(17);
 
 /// Observed time minus time. It replaces [`OBSERVED_TIME`] in a segment page if it is smaller.
-const OBSERVED_DELAY: Column = Column::first(18);
+pub(super) const OBSERVED_DELAY: Column = Column::first(18);
 
 pub(super) const SCHEMA: Schema = &[
     (REQUEST, FieldType::LongId),

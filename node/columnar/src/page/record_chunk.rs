@@ -9,10 +9,10 @@ use foldhash::HashMap;
 use super::chunk_table::{self, ChunkColumn, ChunkTable, Run};
 use super::record_columns::RecordColumns;
 use super::records::{self, Records};
-use super::{OpenPage, PageColumns, REFERENCE, logs, spans};
+use super::{LogKey, OpenPage, PageColumns, REFERENCE, logs, spans};
 use crate::attributes::AttributeInterner;
 use crate::column::{ChunkPosition, Column, FormatError, ValueHeap, integers};
-use crate::model::{Rows, Signal, Span, Stream, weight};
+use crate::model::{RequestId, Rows, Signal, Span, Stream, weight};
 
 /// The columns of a table in the order in which they are written.
 pub(super) type Schema = &'static [(Column, FieldType)];
@@ -247,6 +247,18 @@ impl RecordChunk {
         }
     }
 
+    /// Returns a function from the row of a log record to its deduplication key.
+    pub(super) fn log_keys(&self) -> impl Fn(usize) -> LogKey {
+        let requests = values!(self.table, logs::REQUEST, LongIds);
+        let ordinals = values!(self.table, logs::ORDINAL, Integers);
+        let times = self.event_times();
+        move |row| {
+            let request = RequestId(u128::from_be_bytes(requests[row]));
+            let request = request.resolve(self.stream(row).id, times.get(row), times.fallback[row]);
+            LogKey { request, ordinal: ordinals[row] as u32 }
+        }
+    }
+
     /// Returns each row with the fields of its sort key.
     pub fn into_records<K>(self, key: impl Fn(KeyFields) -> K) -> Vec<(K, RecordRef)> {
         let chunk = MergedChunk::new(self);
@@ -254,12 +266,10 @@ impl RecordChunk {
         let rows = 0..chunk.weights.len();
         let record = |row, fields| (key(fields), RecordRef { chunk: chunk.clone(), row });
         if chunk.records.signal == Signal::Logs {
-            let requests = values!(table, logs::REQUEST, LongIds);
-            let ordinals = values!(table, logs::ORDINAL, Integers);
+            let keys = chunk.records.log_keys();
             let fields = |row: usize| {
-                let stream = chunk.records.stream(row).id.0;
-                let time = chunk.last_times_unix_nano[row];
-                (stream, time, u128::from_be_bytes(requests[row]), ordinals[row] as u32)
+                let LogKey { request, ordinal } = keys(row);
+                (chunk.records.stream(row).id.0, chunk.last_times_unix_nano[row], request.0, ordinal)
             };
             return rows.map(|row| record(row, fields(row))).collect();
         }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::chunk_table::{self, ChunkColumn};
 use super::record_chunk::{RecordChunk, schema_of, values};
 use super::record_columns::RecordColumns;
@@ -32,6 +34,15 @@ pub struct SpanKey {
     pub trace_id: [u8; 16],
     pub span_id: [u8; 8],
     pub kind: u8,
+}
+
+impl LogKey {
+    /// Hashes the key of a record at `time_unix_nano`; `None` unless the record has a content id.
+    #[inline]
+    pub fn content_hash(self, time_unix_nano: u64) -> Option<u64> {
+        let fields = [self.request.content_hash()?, self.ordinal.into()].map(u64::to_le_bytes);
+        Some(xxh3_64_with_seed(fields.as_flattened(), time_unix_nano))
+    }
 }
 
 impl From<RecordChunk> for Records {
@@ -78,12 +89,8 @@ impl Records {
 
     /// Yields the key of each log record.
     pub fn log_keys(&self) -> impl Iterator<Item = LogKey> {
-        let requests = values!(self.chunk.table, logs::REQUEST, LongIds);
-        let ordinals = values!(self.chunk.table, logs::ORDINAL, Integers);
-        self.rows.iter().map(|row| LogKey {
-            request: RequestId(u128::from_be_bytes(requests[*row as usize])),
-            ordinal: ordinals[*row as usize] as u32,
-        })
+        let keys = self.chunk.log_keys();
+        self.rows.iter().map(move |row| keys(*row as usize))
     }
 
     /// Yields the key of each span.

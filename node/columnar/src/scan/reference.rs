@@ -147,7 +147,7 @@ impl Scan for RowSet {
         let rows = match request.signal {
             Signal::Metrics => return Ok(()),
             Signal::Logs => {
-                let key = |row: &LogRow| (row.record.effective_time_unix_nano(), row.request, row.ordinal);
+                let key = |row: &LogRow| (row.record.effective_time_unix_nano(), row.id(), row.ordinal);
                 let rows: BTreeMap<_, _> =
                     self.records(request.scope).map(|row| (key(row), row.clone())).collect();
                 Rows::Logs(rows.into_values().collect())

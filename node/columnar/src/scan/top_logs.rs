@@ -92,7 +92,7 @@ impl<'a> TopLogs<'a> {
         let key = if oteld_env::mutant("equal-logs-merged") {
             (time, RequestId(xxh3_128(&value_bytes(&row))), 0)
         } else {
-            (time, row.request, row.ordinal)
+            (time, row.id(), row.ordinal)
         };
         let row = self.remove(key).filter(|held| !supersedes(&row, &**held)).unwrap_or_else(|| Box::new(row));
         self.bytes += row.memory_bytes();

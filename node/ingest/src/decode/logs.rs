@@ -5,8 +5,8 @@ use std::sync::Arc;
 use oteld_columnar::column::Scalar;
 use oteld_columnar::column::canonical::value_bytes;
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
-use oteld_columnar::page::{LogCells, RecordBuilder, Records};
-use oteld_types::record_uid::{IMPORT_UID_PREFIX, UID_ATTRIBUTE};
+use oteld_columnar::page::{LogCells, LogKey, RecordBuilder, Records};
+use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
@@ -16,6 +16,9 @@ use super::rejects::Reason;
 use super::wire::Reader;
 use super::{DecodeError, Decoder, unknown};
 use crate::identity::{FINGERPRINT_BYTES, Fingerprint, Notes};
+
+/// The bits of an imported record's ordinal that hold its position. The others hold a hash of its content.
+const IMPORT_INDEX_BITS: u32 = 10;
 
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
 /// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request.
@@ -48,7 +51,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                         block,
                         hash: xxh3_64_with_seed(&fields, stream.id.0 as u64),
                         times_unix_nano,
-                        has_uid: times_unix_nano != [0; 2] && has_uid(builder, &record),
+                        has_uid: times_unix_nano != [0; 2] && uid(builder, &record).is_some(),
                     };
                     decoder.identify(builder, stream.id, &mut record, &fingerprint, ordinal);
                     builder.push_log(&stream, &record);
@@ -64,20 +67,25 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
     columns.finish()
 }
 
-fn has_uid(builder: &RecordBuilder, record: &LogCells) -> bool {
+fn uid<'b>(builder: &'b RecordBuilder, record: &LogCells) -> Option<&'b str> {
     let mut attributes = record.attributes.iter().map(|attribute| builder.attribute(*attribute));
-    let uid = attributes.find(|(key, _)| *key == UID_ATTRIBUTE).map(|(_, value)| builder.value(value));
-    matches!(uid, Some(Scalar::Text(uid)) if !uid.is_empty())
+    let (_, value) = attributes.find(|(key, _)| *key == UID_ATTRIBUTE)?;
+    match builder.value(value) {
+        Scalar::Text(uid) if !uid.is_empty() => Some(uid),
+        _ => None,
+    }
 }
 
-/// Removes a uid that `otelctl import` has made up. Once the record has its id, that uid would only take space, and make each
-/// record a series of its own in LogQL.
-fn remove_import_uid(builder: &RecordBuilder, record: &mut LogCells) {
-    record.attributes.retain(|attribute| {
-        let (key, value) = builder.attribute(*attribute);
-        key != UID_ATTRIBUTE
-            || !matches!(builder.value(value), Scalar::Text(uid) if uid.starts_with(IMPORT_UID_PREFIX))
-    });
+/// Returns the key of an imported record. Neighbours share their id, so that it takes no space. The records of one file
+/// never collide, and those of two files at one path only if they have the same position and time.
+fn import_key(stream: StreamId, uid: ImportUid, fingerprint: &Fingerprint) -> LogKey {
+    let group = [uid.source, uid.index >> IMPORT_INDEX_BITS].map(u64::to_le_bytes);
+    let hash = xxh3_64_with_seed(group.as_flattened(), stream.0 as u64);
+    LogKey {
+        request: RequestId::of_content(hash, fingerprint.effective_time_unix_nano()),
+        ordinal: (uid.index as u32) << (u32::BITS - IMPORT_INDEX_BITS)
+            | fingerprint.hash as u32 >> IMPORT_INDEX_BITS,
+    }
 }
 
 /// Hashes all fields of a record, so that a sender that reuses a uid loses no distinct record. The result does not depend
@@ -118,9 +126,16 @@ impl Decoder<'_> {
             return;
         }
         if fingerprint.has_uid {
-            record.request = content_id(stream, builder.materialize_log(record));
-            record.ordinal = 0;
-            remove_import_uid(builder, record);
+            let key = match uid(builder, record).and_then(ImportUid::parse) {
+                Some(uid) => {
+                    // The uid would only take space, and make each record a series of its own in LogQL.
+                    record.attributes.retain(|attribute| builder.attribute(*attribute).0 != UID_ATTRIBUTE);
+                    import_key(stream, uid, fingerprint)
+                }
+                None => LogKey { request: content_id(stream, builder.materialize_log(record)), ordinal: 0 },
+            };
+            record.request = key.request;
+            record.ordinal = key.ordinal;
         }
         if !has_precise_observed_time(record) {
             // Each block can get its own id, so the arrival time must keep their order.

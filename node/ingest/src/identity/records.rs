@@ -1,6 +1,8 @@
 //! The identities of log records.
 
-use foldhash::HashMap;
+use std::cell::LazyCell;
+
+use foldhash::{HashMap, HashMapExt};
 use oteld_columnar::model::RequestId;
 use oteld_columnar::page::{LogKey, Records};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -31,10 +33,20 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    fn effective_time_unix_nano(&self) -> u64 {
+    pub(crate) fn effective_time_unix_nano(&self) -> u64 {
         let [event, observed] = self.times_unix_nano;
         if event != 0 { event } else { observed }
     }
+}
+
+/// The part of a request that identifies a record.
+#[derive(Clone, Copy)]
+enum UniquePart {
+    /// The record, which has a time of its own. Only records with the same times can collide, so 32 bits of its hash
+    /// suffice.
+    Record,
+    /// The part with this hash.
+    Hashed(u64),
 }
 
 /// The part of a block on which the ids of its records depend.
@@ -64,14 +76,16 @@ fn identify(rows: &mut Records, records: &[Fingerprint], extent: Extent, attempt
     assert_eq!(rows.len(), records.len(), "each row has a fingerprint");
     let clocks =
         [EVENT, OBSERVED].map(|of| Readings::of(records.iter().map(|record| record.times_unix_nano[of])));
-    let hashes = match attempt.declaration {
+    let parts = match attempt.declaration {
         Declaration::IdempotencyKey => return Identity::Request,
-        Declaration::CompleteTimestamps => records.iter().map(|record| Some(record.hash)).collect(),
-        Declaration::Nothing => unique_hashes(records, clocks, extent),
+        Declaration::CompleteTimestamps => {
+            records.iter().map(|record| Some(UniquePart::Hashed(record.hash))).collect()
+        }
+        Declaration::Nothing => unique_parts(records, clocks, extent),
     };
 
     let is_unique = clocks.iter().any(|clock| clock.has_advanced())
-        || hashes.iter().any(Option::is_some)
+        || parts.iter().any(Option::is_some)
         || records.iter().any(|record| record.has_uid);
     if !is_unique && !oteld_env::mutant("equal-requests-taken-for-retries") {
         let salt = u128::from(attempt.nonce) << 64;
@@ -85,40 +99,48 @@ fn identify(rows: &mut Records, records: &[Fingerprint], extent: Extent, attempt
     }
 
     // The records of one request are never retries of each other, so those with one hash are numbered.
-    let mut counts = HashMap::<u64, u32>::default();
-    for (index, (record, hash)) in records.iter().zip(hashes).enumerate() {
+    let mut counts = HashMap::<u64, u32>::with_capacity(records.len());
+    for (index, (record, part)) in records.iter().zip(parts).enumerate() {
         let time = record.effective_time_unix_nano();
         // A record without a time keeps the id of its request, under which replicas remember its arrival time.
-        let Some(hash) = hash.filter(|_| time != 0 && !record.has_uid) else { continue };
+        let Some(part) = part.filter(|_| time != 0 && !record.has_uid) else { continue };
+        let (hash, request, first_ordinal) = match part {
+            UniquePart::Record => (record.hash, RequestId::of_times(time), record.hash as u32),
+            UniquePart::Hashed(hash) => (hash, RequestId::of_content(hash, time), 0),
+        };
         let count = counts.entry(hash).or_default();
-        rows.set_log_key(index, LogKey { request: RequestId::of_content(hash, time), ordinal: *count });
+        rows.set_log_key(index, LogKey { request, ordinal: first_ordinal.wrapping_add(*count) });
         *count += 1;
     }
     if counts.is_empty() { Identity::Request } else { Identity::Content }
 }
 
-/// Returns, for each record, the hash of the record or of the part of its block that no sender produces twice. `clocks`
-/// have read the whole request.
-fn unique_hashes(records: &[Fingerprint], clocks: [Readings; 2], extent: Extent) -> Vec<Option<u64>> {
-    let mut hashes = vec![None; records.len()];
+/// Returns, for each record, the smallest part of its block that no sender produces twice. `clocks` have read the whole
+/// request.
+fn unique_parts(records: &[Fingerprint], clocks: [Readings; 2], extent: Extent) -> Vec<Option<UniquePart>> {
+    let mut parts = vec![None; records.len()];
     let mut order = Vec::from_iter(0..records.len());
     order.sort_by_key(|index| records[*index].block);
     for indices in order.chunk_by(|a, b| records[*a].block == records[*b].block) {
         let block = indices.iter().map(|index| &records[*index]);
         let are_fine =
             [EVENT, OBSERVED].map(|of| is_fine(block.clone().map(|record| record.times_unix_nano[of])));
-        let (prefixes, shortest_unique) = prefix_hashes(block);
+        let prefixes = LazyCell::new(|| prefix_hashes(block));
         for (position, index) in indices.iter().enumerate() {
             let record = &records[*index];
-            let last = if extent == Extent::Whole { indices.len() - 1 } else { position };
-            hashes[*index] = if has_own_time(record, are_fine, clocks) {
-                Some(record.hash)
-            } else {
-                shortest_unique.map(|shortest| prefixes[last.max(shortest)])
+            parts[*index] = match (has_own_time(record, are_fine, clocks), extent) {
+                (true, Extent::Whole) => Some(UniquePart::Record),
+                // A migration must give a pushed entry the same id, without knowing its batch.
+                (true, Extent::Prefix) => Some(UniquePart::Hashed(record.hash)),
+                (false, _) => {
+                    let last = if extent == Extent::Whole { indices.len() - 1 } else { position };
+                    let (hashes, shortest_unique) = &*prefixes;
+                    shortest_unique.map(|shortest| UniquePart::Hashed(hashes[last.max(shortest)]))
+                }
             };
         }
     }
-    hashes
+    parts
 }
 
 /// Returns whether a clock gives each record its own time: it has nanoseconds, and no record shares the previous one's.

@@ -11,6 +11,7 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, PushFormat, decode_json, decode_loki_push};
 use oteld_ingest::identity::{Attempt, Declaration};
+use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -64,7 +65,7 @@ impl Store {
         };
         decoded.evidence.identify(&mut decoded.rows, attempt);
         match decoded.rows.materialize().unwrap() {
-            Rows::Logs(rows) => self.records.extend(rows.iter().map(|row| (row.request, row.ordinal))),
+            Rows::Logs(rows) => self.records.extend(rows.iter().map(|row| (row.id(), row.ordinal))),
             Rows::Metrics(rows) => {
                 for row in rows.iter().filter(|row| &*row.series.metric.name == "refunds") {
                     let PointValue::Int(count) = row.point.value else { panic!("not a count") };
@@ -184,6 +185,42 @@ fn records_with_precise_observed_times_count_once_in_any_batches() {
         }
         assert_eq!(store.records.len(), lines.len(), "seed {seed}");
     }
+}
+
+#[test]
+fn lines_of_one_second_are_told_apart_by_their_observed_times() {
+    let record = |number: u64| json!({"timeUnixNano": START, "observedTimeUnixNano": START + 1_100 * number + 1, "body": {"intValue": 7}});
+    let mut store = Store::new(0);
+    for numbers in [0..600, 600..1_000, 0..300, 300..1_000] {
+        let records = Vec::from_iter(numbers.map(record));
+        store.receive(&json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}));
+    }
+    let ids = BTreeSet::from_iter(store.records.iter().map(|(id, _)| id));
+    assert_eq!((ids.len(), store.records.len()), (1_000, 1_000));
+}
+
+#[test]
+fn different_lines_with_one_precise_time_are_all_kept() {
+    let mut store = Store::new(0);
+    for text in (0..100).chain(0..100) {
+        store.receive(&otlp(&[&[Line { time: START + 1, text }]], true));
+    }
+    assert_eq!(store.records.len(), 100);
+}
+
+#[test]
+fn imported_lines_count_once_for_each_source_position_and_content() {
+    let mut store = Store::new(0);
+    for (source, content) in [(1, 1), (2, 1), (1, 2), (1, 1)] {
+        let record = |index: u64| {
+            let uid = ImportUid { source, index, content }.to_string();
+            json!({"timeUnixNano": START, "attributes": [{"key": UID_ATTRIBUTE, "value": {"stringValue": uid}}]})
+        };
+        let records = Vec::from_iter((0..2_048).map(record));
+        store.receive(&json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}));
+    }
+    let ids = BTreeSet::from_iter(store.records.iter().map(|(id, _)| id));
+    assert_eq!((ids.len(), store.records.len()), (4, 3 * 2_048));
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn read_records(
 ) -> Result<Slice, QueryError> {
     let time_of = |key: u128| (key >> 64) as u64;
     let key_of = |row: &LogRow| {
-        let request = xxh3_64(&row.request.0.to_le_bytes()) << 32;
+        let request = xxh3_64(&row.id().0.to_le_bytes()) << 32;
         u128::from(row.record.effective_time_unix_nano()) << 64 | u128::from(request | u64::from(row.ordinal))
     };
     let mut least = LeastRows::new(context, cursor.key..=u128::MAX, bytes_max);

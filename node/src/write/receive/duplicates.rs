@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::Signal;
-use oteld_columnar::page::{LogKey, SpanKey};
+use oteld_columnar::page::SpanKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of slots, of 8 bytes each. An item replaces the one in its slot.
@@ -27,8 +27,8 @@ impl RecentItems {
     pub(super) fn hashes(rows: &WriteRows) -> Vec<u64> {
         let WriteRows::Records(records) = rows else { return Vec::new() };
         if records.signal() == Signal::Logs {
-            let hash = |key: LogKey| Some(key.request.content_hash()? ^ u64::from(key.ordinal));
-            return records.log_keys().filter_map(hash).collect();
+            let keys = records.log_keys().zip(records.event_times_unix_nano());
+            return keys.filter_map(|(key, time)| key.content_hash(time)).collect();
         }
         let hash = |(index, key): (usize, SpanKey)| {
             let seed = records.stream(index).id.0 as u64 ^ u64::from(key.kind);

@@ -66,7 +66,7 @@ impl RowKey {
                 prefix: 0,
                 id: row.stream.id.0,
                 time_unix_nano: row.record.effective_time_unix_nano(),
-                item: row.request.0,
+                item: row.id().0,
                 ordinal: row.ordinal,
             },
             RowRef::Span(row) => RowKey {

@@ -106,9 +106,11 @@ async fn content_deduplication_keeps_the_first_arrival() {
         let mut expected = BTreeMap::new();
         for row in Row::of_request(&sample) {
             let (time, Row::Log(mut row)) = (row.time(), row) else { unreachable!() };
-            // Pages mix both kinds of ids.
-            if row.ordinal % 5 > 0 {
-                row.request = RequestId::of_content(random.next_u64(), time);
+            // Pages mix all kinds of ids.
+            match row.ordinal % 5 {
+                0 => {}
+                1 | 2 => row.request = RequestId::of_content(random.next_u64(), time),
+                _ => (row.request, row.ordinal) = (RequestId::of_times(time), u32::MAX),
             }
             all.push((time, row));
         }
@@ -166,6 +168,57 @@ async fn a_limit_selects_the_same_records_with_and_without_retries() {
             };
             assert_eq!(read(Order::OldestFirst), [0, 1, 2, 3, 4, 5][..limit]);
             assert_eq!(read(Order::NewestFirst), [5, 4, 3, 2, 1, 0][..limit]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn records_that_differ_only_in_their_observed_times_count_once_each() {
+    for seed in 0..10 {
+        let mut world = dataset::world(seed);
+        let store = world.open().await;
+        let random = world.random.clone();
+        let sample = Request::sample(&random, Signal::Logs, 1, START..START + 1);
+        let Some(Row::Log(mut template)) = Row::of_request(&sample).into_iter().next() else {
+            unreachable!()
+        };
+        (template.request, template.ordinal) = (RequestId::of_times(START), u32::MAX);
+        template.record.time_unix_nano = START;
+        let mut expected = BTreeSet::new();
+        for _ in 0..8 {
+            let first = START + random.in_range(1..40);
+            let rows = (first..first + 12).map(|observed| {
+                let mut row = template.clone();
+                row.record.observed_time_unix_nano = observed;
+                row
+            });
+            expected.extend(first..first + 12);
+            let id = RequestId(random.next_u128());
+            let parts = split(Rows::Logs(rows.collect()));
+            world
+                .append(&store, &Request { signal: Signal::Logs, id, tenant: Tenant::default(), parts })
+                .await;
+            match random.in_range(0..6) {
+                0..3 => store.flush().await.unwrap(),
+                3 => store.compact().await.unwrap(),
+                _ => {}
+            }
+
+            let pinned = store.pin();
+            let budget = ScanBudget::unlimited();
+            let rows = read_logs(&pinned, &scope(), &budget, Order::OldestFirst, 100).unwrap();
+            let observed = Vec::from_iter(rows.iter().map(|row| row.record.observed_time_unix_nano));
+            assert_eq!(observed, Vec::from_iter(expected.iter().copied()), "seed {seed}");
+            let mut count = 0;
+            let scope = scope();
+            let request = ScanRequest::new(Signal::Logs, &scope, &Predicate::True);
+            pinned
+                .scan(&request, &budget, &mut |batch| {
+                    count += batch.len();
+                    Ok(Flow::Continue)
+                })
+                .unwrap();
+            assert_eq!(count, expected.len(), "seed {seed}");
         }
     }
 }

@@ -48,8 +48,8 @@ fn is_failure(line: &[u8]) -> bool {
 /// What tells a record from an equal one.
 #[derive(Debug)]
 pub(super) enum Identity {
-    /// The hash of its file up to its first line.
-    Position(u64),
+    /// The place of its first line in its file.
+    Position(Position),
     /// The id that its format gives it.
     Own(String),
 }
@@ -219,7 +219,7 @@ impl Joiner {
         }
         // A failed line, and a record that its format delimits, take no further lines.
         let is_line = entry.content.is_ok() && entry.time.is_none();
-        let identity = entry.id.take().map_or(Identity::Position(entry.position.hash), Identity::Own);
+        let identity = entry.id.take().map_or(Identity::Position(entry.position), Identity::Own);
         let piece = self.read(entry);
 
         // Only the latest record of the line's stream can be continued.

@@ -8,11 +8,12 @@ use std::ops::{Range, RangeInclusive};
 
 use oteld_client::import::ImportRequest;
 use oteld_types::Signal;
-use oteld_types::record_uid::{IMPORT_UID_PREFIX, UID_ATTRIBUTE};
+use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::entries::Position;
 use super::error::LineError;
 use super::layout::Layout;
 use super::records::{Identity, Record};
@@ -194,14 +195,14 @@ impl TextBatch {
 
     /// Adds a record of the input named `source`, with its time and its body as text. Returns whether the batch is full.
     pub(super) fn push(&mut self, record: &Record, source: &str, time_unix_nano: u64, body: &str) -> bool {
-        let hash = match &record.identity {
-            Identity::Position(hash) => xxh3_128_with_seed(source.as_bytes(), *hash),
-            Identity::Own(id) => xxh3_128(id.as_bytes()),
+        let uid = match &record.identity {
+            Identity::Position(Position { index, hash, .. }) => {
+                ImportUid { source: xxh3_64(source.as_bytes()), index: *index, content: *hash as u32 }
+            }
+            Identity::Own(id) => ImportUid { source: xxh3_64(id.as_bytes()), index: 0, content: 0 },
         };
         let mut attributes = record.attributes.clone();
-        attributes
-            .entry(UID_ATTRIBUTE.to_owned())
-            .or_insert_with(|| format!("{IMPORT_UID_PREFIX}{hash:032x}"));
+        attributes.entry(UID_ATTRIBUTE.to_owned()).or_insert_with(|| uid.to_string());
         let attributes = key_values(&attributes);
         let body = Value::from(body);
         let json = format!(

@@ -115,7 +115,7 @@ fn reply(
         reply.entries.push(LeafEntry {
             stream,
             time_unix_nano: row.record.effective_time_unix_nano(),
-            request: row.request,
+            request: row.id(),
             ordinal: row.ordinal,
             line: line.into_owned(),
             metadata: labels.metadata,

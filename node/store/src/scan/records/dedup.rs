@@ -163,7 +163,7 @@ impl WindowState<'_> {
 /// Limits the size of a bitmap, which a single large position would otherwise grow to 512 MiB.
 const BITMAP_BITS_MAX: u32 = 1 << 14;
 
-/// Ordinals from this one on contain a hash, as those of imported lines do, and would need a bitmap each.
+/// Ordinals from this one on contain a hash, as those of the lines that 0.2.0 imported do, and would need a bitmap each.
 const SPARSE_ORDINAL_MIN: u32 = 1 << 22;
 
 /// The log records seen so far, each identified by its request id and its position in that request. Stores
@@ -182,6 +182,9 @@ struct DedupSet {
 impl DedupSet {
     /// Inserts a record key. Returns false if it was already present. Ignores content ids.
     fn insert(&mut self, request: RequestId, ordinal: u32) -> bool {
+        if request.content_hash().is_some() {
+            return true;
+        }
         if ordinal >= SPARSE_ORDINAL_MIN {
             return self.insert_sparse(request, ordinal);
         }
@@ -189,7 +192,6 @@ impl DedupSet {
         let ordinal = ordinal % BITMAP_BITS_MAX;
         let slot = match self.last {
             Some((last, slot)) if last == block => slot,
-            _ if request.content_hash().is_some() => return true,
             _ => *self.slots.entry(block).or_insert_with(|| {
                 self.ordinals.push(Vec::new());
                 self.bytes += 128;

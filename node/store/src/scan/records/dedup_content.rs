@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
 use oteld_columnar::model::{StreamId, Window};
+use oteld_columnar::page::LogKey;
 use oteld_columnar::scan::{ColumnBatch, MemoryReservation, Order, ScanError};
 
 use crate::scan::snapshot::{Overlaps, PageRef, ScanChunk, Sources, in_segment};
@@ -44,7 +45,7 @@ struct Candidate {
     /// Index into the streams of the batch.
     stream: u32,
     time_unix_nano: u64,
-    /// Combines the content hash and the ordinal.
+    /// See [`LogKey::content_hash`].
     key: u64,
 }
 
@@ -132,9 +133,9 @@ impl WindowState<'_> {
 fn candidates(batch: &ColumnBatch<'_>, overlaps: &Overlaps) -> Result<Vec<Candidate>, ScanError> {
     let times = batch.times()?;
     let streams = &batch.streams()?.indices;
-    let candidates = batch.record_keys()?.enumerate().filter_map(|(row, (id, ordinal))| {
-        let key = id.content_hash()? ^ u64::from(ordinal);
+    let candidates = batch.record_keys()?.enumerate().filter_map(|(row, (request, ordinal))| {
         let time = times[row];
+        let key = LogKey { request, ordinal }.content_hash(time)?;
         overlaps.touch(time..=time).then_some(Candidate {
             row,
             stream: streams[row],
