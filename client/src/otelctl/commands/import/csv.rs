@@ -74,6 +74,22 @@ fn simplified(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
 }
 
+/// A column whose cells become attributes.
+struct AttributeColumn {
+    index: usize,
+    key: String,
+    is_level: bool,
+}
+
+impl AttributeColumn {
+    fn new(names: &[String], index: usize) -> Self {
+        let name = &names[index];
+        let is_usable = !name.is_empty() && !names[..index].contains(name);
+        let key = if is_usable { name.clone() } else { format!("{name}_{}", index + 1) };
+        AttributeColumn { index, key, is_level: LEVEL_NAMES.contains(&&*simplified(name)) }
+    }
+}
+
 /// The columns of a file, and the row that is being read.
 pub(super) struct Table {
     pub(super) header_line: u64,
@@ -82,6 +98,7 @@ pub(super) struct Table {
     /// One column, or those of the date and the time of day.
     time_columns: Vec<usize>,
     message_column: Option<usize>,
+    attribute_columns: Vec<AttributeColumn>,
     rows: Rows,
     /// The first line of the open row, and the last line that was read.
     first_line: Option<u64>,
@@ -133,10 +150,14 @@ impl Table {
             return None;
         }
         let column_of = |wanted: &&str| names.iter().position(|name| simplified(name) == **wanted);
+        let message_column = MESSAGE_NAMES.iter().find_map(column_of);
+        let others =
+            (0..names.len()).filter(|index| !time_columns.contains(index) && message_column != Some(*index));
         Some(Table {
             header_line: lines[0].number,
             has_title: false,
-            message_column: MESSAGE_NAMES.iter().find_map(column_of),
+            message_column,
+            attribute_columns: others.map(|index| AttributeColumn::new(&names, index)).collect(),
             names,
             time_columns,
             rows: Rows::new(separator),
@@ -190,18 +211,15 @@ impl Table {
 
         let mut attributes = BTreeMap::new();
         let mut values = Vec::new();
-        for (column, (name, cell)) in self.names.iter().zip(&row).enumerate() {
-            let value = text(cell);
-            if value.is_empty() || self.time_columns.contains(&column) || self.message_column == Some(column)
-            {
+        for column in &self.attribute_columns {
+            let value = text(&row[column.index]);
+            if value.is_empty() {
                 continue;
             }
-            let is_usable = !name.is_empty() && !self.names[..column].contains(name);
-            let key = if is_usable { name.clone() } else { format!("{name}_{}", column + 1) };
-            if LEVEL_NAMES.contains(&&*simplified(name)) {
+            if column.is_level {
                 attributes.entry("level".to_owned()).or_insert_with(|| value.clone());
             }
-            attributes.insert(key, value.clone());
+            attributes.insert(column.key.clone(), value.clone());
             values.push(value);
         }
         let body = match self.message_column {

@@ -37,6 +37,12 @@ static DOCUMENT_START: LazyLock<Regex> = LazyLock::new(|| {
 static ADJACENT_OBJECTS: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?-u)\}\s*\{").expect("the pattern is valid"));
 
+/// Finds one of [`LISTS`] or [`IDS`], which is faster than parsing the lines that have none.
+static EXPORT_KEY: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = format!(r#"(?-u)"(?:(?:{})"\s*:\s*\[|(?:{})")"#, LISTS.join("|"), IDS.join("|"));
+    Regex::new(&pattern).expect("the pattern is valid")
+});
+
 type Members<'a> = [(Cow<'a, str>, &'a str)];
 
 /// Returns whether the first lines start JSON whose values span lines, or are the elements of an array.
@@ -126,7 +132,11 @@ pub(super) fn split_line(number: u64, line: Vec<u8>, has_newline: bool) -> Vec<E
 
 /// Returns the records that an entry lists, or else the entry itself. `time_field` is the operator's.
 pub(super) fn records(entry: Entry, time_field: Option<&str>) -> Vec<Entry> {
-    let Some(text) = entry.text().filter(|text| text.starts_with('{')) else { return vec![entry] };
+    let Some(text) =
+        entry.text().filter(|text| text.starts_with('{') && EXPORT_KEY.is_match(text.as_bytes()))
+    else {
+        return vec![entry];
+    };
     let members = json_members(&text);
     if let Some(listed) = listed(entry.position.line, &members, time_field).filter(|_| entry.is_complete) {
         return listed;
