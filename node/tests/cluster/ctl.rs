@@ -97,8 +97,14 @@ impl Front {
     /// Flushes all replicas. Returns the cluster's row count and a hash of its rows that is independent of shard
     /// placement.
     pub(crate) async fn digest(&self) -> (u64, u128) {
+        self.digest_before(9_000_000_000_000_000_000).await
+    }
+
+    /// The same for the rows before a time. Replicas are read one after another, so they differ in the rows that a rule
+    /// writes meanwhile.
+    pub(crate) async fn digest_before(&self, time_unix_nano: u64) -> (u64, u128) {
         until("the replicas are equal", async || {
-            let all = [("before_unix_nano", "9000000000000000000")];
+            let all = [("before_unix_nano", &*time_unix_nano.to_string())];
             let compared = self.ask("/api/v1/admin/shards/compare", &all).await?;
             let shards = compared.as_array().unwrap();
             if shards.iter().any(|shard| shard["equal"] != true) {

@@ -287,7 +287,7 @@ async fn rolling_upgrade_keeps_the_history_of_the_old_version() {
     let front = cluster.front(1).of_tenant(TENANT);
     history.day.write(&front, "latecomer").await;
     until("the bucket has spans of both versions", async || {
-        front.digest().await;
+        front.digest_before(now()).await;
         let mut objects = segment_files(&dir.join("bucket"));
         objects.retain(|object| object.to_string_lossy().contains("/traces-"));
         let old = objects.iter().filter(|object| old_objects.contains(*object)).count();
