@@ -6,6 +6,7 @@ mod tree;
 mod layering;
 mod style;
 mod references;
+mod length;
 
 fn fail_with(rule: &str, findings: &[String]) {
     assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
