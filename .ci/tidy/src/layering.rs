@@ -290,6 +290,7 @@ const ONLY_IN: &[(&str, &[&str], &str)] = &[
 /// Code fragments that may appear only under the given path.
 const WORDS_ONLY_IN: &[(&str, &str)] = &[
     ("openraft::", "cluster/src/raft"),
+    ("openraft_rt", "cluster/src/raft"),
     ("sled::", "cluster/src/raft"),
     ("rmcp::", "node/src/mcp"),
     ("oteld_cache", "node/src/main.rs"),

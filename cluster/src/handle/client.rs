@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oteld_env::{Net, PeerTls};
-use oteld_rpc::meta::{ProposeRequest, ReadRequest};
+use oteld_rpc::meta::{ProposeRequest, ReadRequest, StatusRequest};
 use tonic::Status;
 
 use super::leader_rpc::{self, Reply};
@@ -85,6 +85,12 @@ impl MetaClient {
         let reply = client.read(ReadRequest {}).await.and_then(|reply| leader_rpc::read(reply.into_inner()));
         let done = |AppliedState { index, state }| StateRead { log_index: index, state };
         answer(address, reply, done)
+    }
+
+    /// Returns the Raft status as the member at `address` sees it, or `None` if it does not respond.
+    pub async fn status(&self, address: &str) -> Option<super::Status> {
+        let reply = self.channels.client(address).ok()?.status(StatusRequest {}).await.ok()?;
+        Some(reply.into_inner().into())
     }
 }
 

@@ -15,7 +15,7 @@ use crate::command::{Applied, Command, Rejected};
 use crate::dead_nodes;
 use crate::membership::{MetaNode, leaving, next_voters};
 use crate::plan::place_new;
-use crate::raft::{Member, WriteError};
+use crate::raft::{Member, WatchReceiver, WriteError};
 use crate::state::{ClusterState, Node, NodeState};
 
 /// Minimum interval between iterations of the leader loop.
@@ -161,7 +161,7 @@ fn next_liveness_change(inner: &Inner, state: &ClusterState, watch: &mut LeaderS
 async fn change_members(member: &Member, timeout: Duration) -> Result<bool, WriteError> {
     let (voters, nodes, caught_up) = {
         let metrics = member.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         // Metadata that is older than the membership can list a member's name as removed, although a new node
         // has reused the name since.
         if metrics.last_applied < *metrics.membership_config.log_id() {

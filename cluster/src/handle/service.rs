@@ -26,7 +26,7 @@ use super::{Inner, lead, status};
 use crate::command::{Command, Rejected};
 use crate::handle::patch::PatchCache;
 use crate::handle::status::member_message;
-use crate::raft::{CallError, Member, ReadError, WriteError};
+use crate::raft::{CallError, Member, Metrics, MetricsReceiver, ReadError, WatchReceiver, WriteError};
 use crate::state::ClusterState;
 
 /// Number of metadata updates buffered for a slow watcher.
@@ -92,6 +92,9 @@ impl Meta for MetaService {
             Ok(packed) => Ok(Response::new(RaftReply { packed: packed.into() })),
             Err(error @ (CallError::Malformed(_) | CallError::NoSuchCall)) => {
                 Err(Status::invalid_argument(error.to_string()))
+            }
+            Err(error @ (CallError::Snapshot(_) | CallError::Stopped(_))) => {
+                Err(Status::unavailable(error.to_string()))
             }
         }
     }
@@ -285,13 +288,13 @@ async fn send_states(
     }
 }
 
-async fn lost_group(metrics: &mut tokio::sync::watch::Receiver<crate::raft::Metrics>) {
+async fn lost_group(metrics: &mut MetricsReceiver) {
     loop {
-        let led = |metrics: &crate::raft::Metrics| metrics.current_leader.is_some();
-        if metrics.wait_for(|metrics| !led(metrics)).await.is_err() {
+        let led = |metrics: &Metrics| metrics.current_leader.is_some();
+        if metrics.wait_until(|metrics| !led(metrics)).await.is_err() {
             return;
         }
-        match tokio::time::timeout(LEADERLESS_MAX, metrics.wait_for(led)).await {
+        match tokio::time::timeout(LEADERLESS_MAX, metrics.wait_until(led)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) | Err(_) => return,
         }

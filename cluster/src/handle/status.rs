@@ -6,13 +6,12 @@ use std::time::Duration;
 use oteld_rpc::meta::{MemberStatus as MemberMessage, MetaMember, NodeHeartbeat, StatusReply, StatusRequest};
 use oteld_types::MetaId;
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::{Heartbeat, Inner};
 use crate::handle::service::incarnation_bytes;
 use crate::membership::MetaNode;
-use crate::raft::Metrics;
+use crate::raft::{MetricsReceiver, WatchReceiver};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -78,7 +77,7 @@ impl From<StatusReply> for Status {
 /// Builds the `Status` RPC response from the local member's view of the group.
 pub(super) fn message(inner: &Inner) -> StatusReply {
     let Some(member) = inner.member() else { return StatusReply::default() };
-    let metrics = member.metrics().borrow().clone();
+    let metrics = member.metrics().borrow_watched().clone();
     let leads = member.is_leader();
     let status = |(id, (node, voter))| {
         let role = match (metrics.current_leader == Some(id), voter) {
@@ -146,7 +145,7 @@ pub(super) async fn log_leader_changes(inner: Arc<Inner>) {
 }
 
 /// Logs leader changes from one member's Raft metrics until that member stops.
-async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, logged: &mut Option<MetaId>) {
+async fn log_member_leader_changes(mut metrics: MetricsReceiver, logged: &mut Option<MetaId>) {
     loop {
         let (leader, term, name) = {
             let now = metrics.borrow_and_update();
@@ -160,7 +159,7 @@ async fn log_member_leader_changes(mut metrics: watch::Receiver<Metrics>, logged
             *logged = leader;
         }
         let changed = if leader.is_none() && logged.is_some() {
-            match timeout(LEADERLESS, metrics.wait_for(|now| now.current_leader.is_some())).await {
+            match timeout(LEADERLESS, metrics.wait_until(|now| now.current_leader.is_some())).await {
                 Ok(found) => found.map(drop),
                 Err(_) => {
                     tracing::warn!(term, "the meta group has no leader: topology changes are blocked");

@@ -295,7 +295,7 @@ fn lagging_member_catches_up_by_snapshot() {
         member.watch().wait_for(|state| setting(state, "x") == Some("59")).await.expect("is open");
         let is_past =
             |metrics: &crate::raft::Metrics| metrics.last_applied.is_some_and(|at| at.index > purged);
-        member.metrics().wait_for(is_past).await.expect("is open");
+        crate::raft::WatchReceiver::wait_until(&mut member.metrics(), is_past).await.expect("is open");
         Status::from(status::message(&back.handle.inner))
     });
     assert!(own.snapshot_index >= purged, "{own:?} holds a snapshot of entries beyond {purged}");
@@ -512,7 +512,7 @@ fn member_resumes_after_full_disk() {
     };
     let written = process.run(fill());
     let why = stopped.borrow_and_update().clone().expect("has stopped");
-    assert!(why.contains("no space") || why.contains("full disk"), "{why}");
+    assert!(why.contains("No space left on device"), "{why}");
     disk.set_capacity_bytes(None);
     process.run(async { stopped.wait_for(Option::is_none).await.expect("is open").clone() });
     let state = process.run(async { process.handle.read().await.expect("reads") });

@@ -1,17 +1,27 @@
 //! Carries the "disk full" condition through openraft's errors. openraft stops a member on any storage error
-//! and keeps only its text, but a full disk is recoverable, so such errors are tagged.
+//! and by default keeps only its text, but a full disk is recoverable.
 
 use std::error::Error;
 use std::io;
 
-use openraft::AnyError;
+use openraft::errors::ErrorSource;
 
-/// `AnyError` type tag that marks a disk-full error.
-const NO_SPACE: &str = "no space";
+/// The cause of an openraft error.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct ErrorCause {
+    message: String,
+    is_disk_full: bool,
+}
 
-/// Converts a storage error to openraft's error type, tagging it if the disk was full.
-pub(super) fn disk_error(error: &(dyn Error + 'static)) -> AnyError {
-    AnyError::from_dyn(error, is_disk_full(error).then(|| NO_SPACE.to_owned()))
+impl ErrorSource for ErrorCause {
+    fn from_error<E: Error + 'static>(error: &E) -> Self {
+        ErrorCause { message: error.to_string(), is_disk_full: is_disk_full(error) }
+    }
+
+    fn from_string(message: impl ToString) -> Self {
+        ErrorCause { message: message.to_string(), is_disk_full: false }
+    }
 }
 
 /// Returns whether `error` or any of its sources is a disk-full error.
@@ -23,9 +33,8 @@ pub(crate) fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
             _ => None,
         });
         let io = error.downcast_ref::<io::Error>().or(sled);
-        let kept = error.downcast_ref::<AnyError>();
-        if io.is_some_and(oteld_env::is_full) || kept.is_some_and(|error| error.get_type() == Some(NO_SPACE))
-        {
+        let cause = error.downcast_ref::<ErrorCause>();
+        if io.is_some_and(oteld_env::is_full) || cause.is_some_and(|cause| cause.is_disk_full) {
             return true;
         }
         next = error.source();

@@ -2,28 +2,22 @@
 //! acknowledged, and votes are also copied to a [`VoteFile`].
 
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{
-    ErrorSubject, ErrorVerb, OptionalSend, RaftLogId, RaftLogReader, StorageError, StorageIOError, Vote,
-};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
+use openraft::{OptionalSend, RaftLogReader};
 use oteld_env::Tasks;
-use oteld_types::MetaId;
 use serde::de::DeserializeOwned;
 
-use super::full_disk::disk_error;
-use super::{BackendError, Change, LogBackend, LogId, Types, VoteFile, to_msgpack};
+use super::format::{Entry, LogId, Vote, to_msgpack};
+use super::{BackendError, Change, LogBackend, Types, VoteFile};
 
 pub(super) const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 pub(super) const PURGED: &str = "purged";
-
-/// Maximum number of log entries per read during replication.
-const READ_ENTRIES_MAX: u64 = 256;
-
-type Entry = openraft::Entry<Types>;
 
 /// One member's Raft log. Clones share the same backend.
 #[derive(Clone)]
@@ -38,20 +32,15 @@ impl LogStore {
         LogStore { backend, vote_file, tasks }
     }
 
-    /// Runs `work` on the blocking thread pool and converts its error to an openraft storage error.
-    async fn blocking<T, W>(
-        &self,
-        verb: ErrorVerb,
-        subject: ErrorSubject<MetaId>,
-        work: W,
-    ) -> Result<T, StorageError<MetaId>>
+    /// Runs `work` on the blocking thread pool.
+    async fn blocking<T, W>(&self, work: W) -> io::Result<T>
     where
         T: Send + 'static,
         W: FnOnce(&dyn LogBackend) -> Result<T, BackendError> + Send + 'static,
     {
         let backend = self.backend.clone();
         let result = self.tasks.blocking(move || work(&*backend)).await;
-        result.map_err(|error| StorageIOError::new(subject, verb, disk_error(&error)).into())
+        result.map_err(|error| error.into_io().unwrap_or_else(io::Error::other))
     }
 }
 
@@ -60,23 +49,23 @@ fn named<T: DeserializeOwned>(log: &dyn LogBackend, name: &str) -> Result<Option
 }
 
 /// Reads the last Raft vote stored in the log.
-pub(super) fn vote(log: &dyn LogBackend) -> Result<Option<Vote<MetaId>>, BackendError> {
+pub(super) fn vote(log: &dyn LogBackend) -> Result<Option<Vote>, BackendError> {
     named(log, VOTE)
 }
 
 /// Reads the id of the last log entry that was purged after a snapshot.
-pub(super) fn purged(log: &dyn LogBackend) -> Result<Option<LogId>, BackendError> {
+fn purged(log: &dyn LogBackend) -> Result<Option<LogId>, BackendError> {
     named(log, PURGED)
 }
 
 /// Returns the id of the last log entry, or of the last purged entry if the log is empty.
 pub(super) fn last_log_id(log: &dyn LogBackend) -> Result<Option<LogId>, BackendError> {
     let last = log.last()?.map(|(index, bytes)| entry(index, &bytes)).transpose()?;
-    Ok(last.map(|entry| *entry.get_log_id()).or(purged(log)?))
+    Ok(last.map(|entry| entry.log_id).or(purged(log)?))
 }
 
 /// Deserializes the Raft log entry at `index` from `bytes`.
-pub(super) fn entry(index: u64, bytes: &[u8]) -> Result<Entry, BackendError> {
+fn entry(index: u64, bytes: &[u8]) -> Result<Entry, BackendError> {
     from_msgpack(&format!("entry {index}"), bytes)
 }
 
@@ -89,7 +78,7 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError<MetaId>> {
+    ) -> io::Result<Vec<EntryOf<Types>>> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -100,28 +89,25 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        self.blocking(ErrorVerb::Read, ErrorSubject::Logs, move |backend| {
+        self.blocking(move |backend| {
             let entries = backend.read(start..end)?;
-            entries.iter().map(|(index, bytes)| entry(*index, bytes)).collect()
+            entries.iter().map(|(index, bytes)| entry(*index, bytes).map(Into::into)).collect()
         })
         .await
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError<MetaId>> {
-        self.try_get_log_entries(start..end.min(start + READ_ENTRIES_MAX)).await
+    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
+        Ok(self.blocking(vote).await?.map(Into::into))
     }
 }
 
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<MetaId>> {
-        self.blocking(ErrorVerb::Read, ErrorSubject::Logs, |backend| {
-            Ok(LogState { last_purged_log_id: purged(backend)?, last_log_id: last_log_id(backend)? })
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        self.blocking(|backend| {
+            let last_purged_log_id = purged(backend)?.map(Into::into);
+            Ok(LogState { last_purged_log_id, last_log_id: last_log_id(backend)?.map(Into::into) })
         })
         .await
     }
@@ -130,10 +116,10 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<MetaId>) -> Result<(), StorageError<MetaId>> {
-        let vote = *vote;
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
+        let vote = Vote::from(*vote);
         let promise = self.vote_file.clone();
-        self.blocking(ErrorVerb::Write, ErrorSubject::Vote, move |backend| {
+        self.blocking(move |backend| {
             // The mutant keeps the first vote, because a member with entries but no vote would not start.
             if oteld_env::mutant("vote-not-persisted") && self::vote(backend)?.is_some() {
                 return Ok(());
@@ -146,34 +132,29 @@ impl RaftLogStorage<Types> for LogStore {
         .await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<MetaId>>, StorageError<MetaId>> {
-        self.blocking(ErrorVerb::Read, ErrorSubject::Vote, vote).await
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<MetaId>> {
+    async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         // No sync is needed: if the commit index is lost, the leader sends it again.
-        let bytes = to_msgpack(&committed);
-        self.blocking(ErrorVerb::Write, ErrorSubject::Store, move |backend| {
-            backend.write(vec![Change::Set(COMMITTED, bytes)])
-        })
-        .await
+        let bytes = to_msgpack(&committed.map(LogId::from));
+        self.blocking(move |backend| backend.write(vec![Change::Set(COMMITTED, bytes)])).await
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError<MetaId>> {
-        let read = |backend: &dyn LogBackend| named::<Option<LogId>>(backend, COMMITTED);
-        Ok(self.blocking(ErrorVerb::Read, ErrorSubject::Store, read).await?.flatten())
+    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
+        let committed = self.blocking(|backend| named::<Option<LogId>>(backend, COMMITTED)).await?;
+        Ok(committed.flatten().map(Into::into))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<MetaId>>
+    // Must not return before the sync, although openraft allows it. A leader would replicate entries that it can lose,
+    // and after a rollback to 0.2.0, which resumes the term, reuse their ids.
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let changes: Vec<Change> = entries
             .into_iter()
-            .map(|entry| Change::Put(entry.get_log_id().index, to_msgpack(&entry)))
+            .map(|entry| Change::Put(entry.log_id.index, to_msgpack(&Entry::from(entry))))
             .collect();
-        self.blocking(ErrorVerb::Write, ErrorSubject::Logs, move |backend| {
+        self.blocking(move |backend| {
             backend.write(changes)?;
             if oteld_env::mutant("raft-append-not-durable") {
                 return Ok(());
@@ -181,23 +162,24 @@ impl RaftLogStorage<Types> for LogStore {
             backend.sync()
         })
         .await?;
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError<MetaId>> {
+    async fn truncate_after(&mut self, kept: Option<LogIdOf<Types>>) -> io::Result<()> {
+        let kept = kept.map(LogId::from);
         let promise = self.vote_file.clone();
-        self.blocking(ErrorVerb::Delete, ErrorSubject::Logs, move |backend| {
-            promise.lower(log_id.index, backend)?;
-            backend.write(vec![Change::TruncateFrom(log_id.index)])?;
+        self.blocking(move |backend| {
+            promise.lower(kept)?;
+            backend.write(vec![Change::TruncateFrom(kept.map_or(0, |kept| kept.index + 1))])?;
             backend.sync()
         })
         .await
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError<MetaId>> {
-        let mark = Change::Set(PURGED, to_msgpack(&log_id));
-        self.blocking(ErrorVerb::Delete, ErrorSubject::Logs, move |backend| {
+    async fn purge(&mut self, log_id: LogIdOf<Types>) -> io::Result<()> {
+        let mark = Change::Set(PURGED, to_msgpack(&LogId::from(log_id)));
+        self.blocking(move |backend| {
             backend.write(vec![Change::PurgeThrough(log_id.index), mark])?;
             backend.sync()
         })

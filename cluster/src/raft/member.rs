@@ -5,24 +5,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, InitializeError, RaftError};
-use openraft::{ChangeMembers, Config, Raft, ServerState, SnapshotPolicy};
+use openraft::errors::{ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError};
+use openraft::{ChangeMembers, Config, ConfigError, Raft, ReadPolicy, ServerState, SnapshotPolicy};
 use oteld_env::Env;
 use oteld_rpc::meta::RaftCall;
 use oteld_types::MetaId;
+use parking_lot::Mutex;
+use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::watch;
 
+use super::format::{
+    AppendRequest, AppendResponse, SnapshotChunk, SnapshotResponse, Vote, VoteRequest, VoteResponse,
+    to_msgpack,
+};
 use super::log_store::LogStore;
-use super::runtime::with_random;
+use super::snapshot_transfer::{IncomingSnapshot, MissingChunks};
 use super::state_machine::StateMachine;
-use super::{ApplyResult, Channels, LogBackend, Metrics, Types, VoteFile, to_msgpack};
+use super::{Channels, LogBackend, MetricsReceiver, SeededRuntime, Types, VoteFile, WatchReceiver};
 use crate::command::{Applied, Command, Rejected};
 use crate::membership::MetaNode;
 use crate::state::ClusterState;
-
-/// Size of the snapshot chunk sent in one RPC.
-const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Options of a running member.
 #[derive(Clone, Debug)]
@@ -76,20 +79,25 @@ pub(crate) enum ReadError {
     Unavailable(String),
 }
 
-/// An invalid Raft RPC received from another member.
+/// Failure to serve a Raft RPC from another member.
 #[derive(Debug, Error)]
 pub(crate) enum CallError {
     #[error("cannot decode the Raft request: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
     #[error("unknown Raft RPC type")]
     NoSuchCall,
+    #[error(transparent)]
+    Snapshot(#[from] MissingChunks),
+    #[error("the Raft member has stopped: {0}")]
+    Stopped(String),
 }
 
 /// A running member of the meta Raft group.
 pub(crate) struct Member {
     pub(crate) id: MetaId,
-    raft: Raft<Types>,
+    raft: Raft<Types, StateMachine>,
     state_machine: StateMachine,
+    incoming: Mutex<IncomingSnapshot>,
 }
 
 /// Failure to start or run a Raft member.
@@ -97,8 +105,10 @@ pub(crate) struct Member {
 pub(crate) enum StartError {
     #[error("cannot read the Raft snapshot: {0}")]
     Snapshot(std::io::Error),
+    #[error("invalid Raft timing: {0}")]
+    Config(ConfigError),
     #[error("fatal Raft error: {0}")]
-    Raft(#[from] Box<Fatal<MetaId>>),
+    Raft(#[from] Box<Fatal<Types>>),
 }
 
 impl Member {
@@ -116,10 +126,8 @@ impl Member {
             election_timeout_min: election,
             election_timeout_max: election * 2,
             install_snapshot_timeout: 10_000,
-            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
             max_in_snapshot_log_to_keep: options.kept_entries,
-            replication_lag_threshold: options.snapshot_entries * 2,
             ..Config::default()
         };
         let state_machine = StateMachine::open(env.clone(), options.snapshot, backend.clone()).await;
@@ -127,11 +135,14 @@ impl Member {
         let promise = VoteFile::new(env.disk.clone(), options.vote_file);
         let log = LogStore::new(backend, promise, env.tasks.clone());
         let raft = Raft::new(id, Arc::new(config), channels, log, state_machine.clone());
-        let raft = with_random(env.random.clone(), raft).await.map_err(Box::new)?;
-        Ok(Member { id, raft, state_machine })
+        match SeededRuntime::scope(env.random.next_u64(), raft).await {
+            Ok(raft) => Ok(Member { id, raft, state_machine, incoming: Mutex::default() }),
+            Err(RaftError::APIError(error)) => Err(StartError::Config(error)),
+            Err(RaftError::Fatal(fatal)) => Err(Box::new(fatal).into()),
+        }
     }
 
-    pub(crate) fn metrics(&self) -> watch::Receiver<Metrics> {
+    pub(crate) fn metrics(&self) -> MetricsReceiver {
         self.raft.metrics()
     }
 
@@ -141,13 +152,13 @@ impl Member {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.metrics().borrow().state == ServerState::Leader
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
     /// Returns the current leader, or `None` if it is unknown or is this member.
     pub(crate) fn other_leader(&self) -> Option<MetaNode> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader.filter(|leader| *leader != self.id)?;
         metrics.membership_config.membership().get_node(&leader).cloned()
     }
@@ -155,7 +166,7 @@ impl Member {
     /// Every known member, and whether it votes.
     pub(crate) fn members(&self) -> BTreeMap<MetaId, (MetaNode, bool)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<MetaId> = membership.voter_ids().collect();
         membership.nodes().map(|(id, node)| (*id, (node.clone(), voters.contains(id)))).collect()
@@ -166,7 +177,7 @@ impl Member {
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::Fatal(fatal)) => Err(Box::new(fatal).into()),
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
+            Err(RaftError::APIError(error)) => {
                 unreachable!("a founder forms the group with itself in it: {error}")
             }
         }
@@ -186,17 +197,17 @@ impl Member {
             Err(_) => {
                 Err(WriteError::Unknown(format!("the Raft entry was not committed within {timeout:?}")))
             }
-            Ok(Err(RaftError::Fatal(fatal))) => Err(WriteError::Unknown(fatal.to_string())),
-            // openraft returns this both before appending and after a new leader overwrote the local entry,
-            // which may still survive on other members.
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+            // Also the response of a leader that has not heard from a quorum recently.
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(WriteError::NotLeader),
+            // A new leader overwrote the local entry, which may still survive on other members.
+            Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
                 Err(WriteError::Unknown("the Raft leader changed while committing the command".to_owned()))
             }
-            Ok(Err(RaftError::APIError(error))) => Err(WriteError::Unknown(error.to_string())),
-            Ok(Ok(written)) => match written.data {
-                ApplyResult(Some(answer)) => Ok(WriteOutcome { index: written.log_id.index, answer }),
-                ApplyResult(None) => unreachable!("a command always has a result"),
-            },
+            Ok(Err(error)) => Err(WriteError::Unknown(error.to_string())),
+            Ok(Ok(written)) => {
+                let answer = written.data.expect("a command always has a result");
+                Ok(WriteOutcome { index: written.log_id.index, answer })
+            }
         }
     }
 
@@ -208,28 +219,16 @@ impl Member {
         if oteld_env::mutant("stale-metadata-read") {
             return Ok(self.state_machine.applied());
         }
-        // A leader that restarts within its term stays leader, but has lost the commit index and has no new
-        // entry to wait for, so openraft could serve stale state. A leader's log contains every committed
-        // entry, so wait until the whole log is applied.
-        let last_in_log = self.raft.metrics().borrow().last_log_index;
-        let deadline = tokio::time::Instant::now() + timeout;
-        match tokio::time::timeout_at(deadline, self.raft.ensure_linearizable()).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
-                return Err(ReadError::NotLeader);
+        match tokio::time::timeout(timeout, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
+            Ok(Ok(_)) => Ok(self.state_machine.applied()),
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
+                Err(ReadError::NotLeader)
             }
-            Ok(Err(error)) => return Err(ReadError::Unavailable(error.to_string())),
+            Ok(Err(error)) => Err(ReadError::Unavailable(error.to_string())),
             Err(_) => {
-                return Err(ReadError::Unavailable(format!(
-                    "Raft leadership not confirmed within {timeout:?}"
-                )));
+                Err(ReadError::Unavailable(format!("Raft leadership not confirmed within {timeout:?}")))
             }
         }
-        let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-        let wait = self.raft.wait(Some(left));
-        let applied = wait.applied_index_at_least(last_in_log, "a read is served").await;
-        applied.map_err(|error| ReadError::Unavailable(error.to_string()))?;
-        Ok(self.state_machine.applied())
     }
 
     /// Adds a learner; it becomes a voter by [`Member::change_voters`].
@@ -288,28 +287,51 @@ impl Member {
     pub(crate) async fn call(&self, call: RaftCall, packed: &[u8]) -> Result<Vec<u8>, CallError> {
         match call {
             RaftCall::AppendEntries => {
-                Ok(to_msgpack(&self.raft.append_entries(rmp_serde::from_slice(packed)?).await))
+                let request: AppendRequest = rmp_serde::from_slice(packed)?;
+                reply(self.raft.append_entries(request.into()).await.map(AppendResponse::from))
             }
-            RaftCall::Vote => Ok(to_msgpack(&self.raft.vote(rmp_serde::from_slice(packed)?).await)),
-            RaftCall::InstallSnapshot => {
-                Ok(to_msgpack(&self.raft.install_snapshot(rmp_serde::from_slice(packed)?).await))
+            RaftCall::Vote => {
+                let request: VoteRequest = rmp_serde::from_slice(packed)?;
+                reply(self.raft.vote(request.into()).await.map(VoteResponse::from))
             }
+            RaftCall::InstallSnapshot => self.receive_snapshot(rmp_serde::from_slice(packed)?).await,
             RaftCall::Unspecified => Err(CallError::NoSuchCall),
         }
     }
 
+    async fn receive_snapshot(&self, chunk: SnapshotChunk) -> Result<Vec<u8>, CallError> {
+        let sender = chunk.vote;
+        let own = Vote::from(self.raft.metrics().borrow_watched().vote);
+        // A deposed leader must not interrupt the transfer of its successor.
+        let complete = if sender < own { None } else { self.incoming.lock().receive(chunk)? };
+        let vote = match complete {
+            Some(snapshot) => {
+                let installed = self.raft.install_full_snapshot(sender.into(), snapshot.into()).await;
+                installed.map(|response| response.vote.into())
+            }
+            None => Ok(own),
+        };
+        reply(vote.map(|vote| SnapshotResponse { vote }))
+    }
+
     /// Waits until Raft stops with a fatal error, and returns that error.
-    pub(crate) async fn stopped(&self) -> Box<Fatal<MetaId>> {
+    pub(crate) async fn stopped(&self) -> Box<Fatal<Types>> {
         let mut metrics = self.raft.metrics();
-        let stopped = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
-        let why = stopped.ok().and_then(|metrics| metrics.running_state.clone().err());
+        let stopped = metrics.wait_until(|metrics| metrics.running_state.is_err()).await;
+        let why = stopped.ok().and_then(|metrics| metrics.running_state.err());
         Box::new(why.unwrap_or(Fatal::Panicked))
     }
 
     /// Shuts down the member's Raft tasks.
     pub(crate) async fn stop(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "a Raft task failed during shutdown");
         }
     }
+}
+
+/// Encodes the response to a Raft RPC. An error is sent as the status of the RPC instead.
+fn reply(response: Result<impl Serialize, impl ToString>) -> Result<Vec<u8>, CallError> {
+    let response = response.map_err(|error| CallError::Stopped(error.to_string()))?;
+    Ok(to_msgpack(&Ok::<_, ()>(response)))
 }

@@ -1,25 +1,27 @@
 //! Raft replication using openraft, with tonic for transport and sled for the log. No other module uses
 //! openraft or sled directly.
 
-#![expect(clippy::result_large_err, reason = "the traits of openraft prescribe the error types")]
-
 mod addresses;
 mod new_group;
+mod format;
 mod full_disk;
 mod log_backend;
 mod log_store;
 mod member;
 mod network;
 mod vote_file;
-mod runtime;
 mod simulated_log;
 mod sled_log;
+mod snapshot_transfer;
 mod state_machine;
 
-use std::io::Cursor;
+use std::fmt;
 
+use bytes::Bytes;
+use openraft::type_config::alias::{SnapshotOf, WatchReceiverOf};
+use openraft_rt::deterministic_rng::DeterministicRng;
+use openraft_rt_tokio::TokioRuntime;
 use oteld_types::MetaId;
-use serde::{Deserialize, Serialize};
 
 use crate::command::{Applied, Command, Rejected};
 use crate::membership::MetaNode;
@@ -31,31 +33,34 @@ pub(crate) use member::{
 };
 pub(crate) use network::{Channels, MESSAGE_BYTES_MAX};
 pub(crate) use new_group::force_new_group;
+pub(crate) use openraft_rt::WatchReceiver;
 pub use simulated_log::SimulatedLog;
 pub use sled_log::SledLog;
 pub(crate) use vote_file::VoteFile;
-
-/// Result of applying a log entry; `None` for Raft's internal blank and membership entries.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ApplyResult(pub(crate) Option<Result<Applied, Rejected>>);
 
 openraft::declare_raft_types!(
     /// openraft type configuration of the meta group.
     pub(crate) Types:
         D = Command,
-        R = ApplyResult,
+        // `None` for Raft's own blank and membership entries.
+        R = Option<Result<Applied, Rejected>>,
         NodeId = MetaId,
         Node = MetaNode,
-        Entry = openraft::Entry<Types>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = runtime::SeededRuntime,
+        AsyncRuntime = SeededRuntime,
+        ErrorSource = full_disk::ErrorCause,
 );
 
-pub(crate) type LogId = openraft::LogId<MetaId>;
-pub(crate) type Metrics = openraft::RaftMetrics<MetaId, MetaNode>;
+/// tokio, with election timeouts drawn from a seed that each task passes to those it spawns.
+type SeededRuntime = DeterministicRng<TokioRuntime>;
+type Snapshot = SnapshotOf<Types, Bytes>;
+pub(crate) type Metrics = openraft::RaftMetrics<Types>;
+pub(crate) type MetricsReceiver = WatchReceiverOf<Types, Metrics>;
 
-fn to_msgpack<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail")
+/// For openraft's log lines. The content is omitted, because a command can hold credentials.
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("command")
+    }
 }
 
 #[cfg(test)]

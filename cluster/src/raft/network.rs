@@ -6,23 +6,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
-use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
+use openraft::type_config::alias::VoteOf;
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use oteld_env::{Dialer, Net, PeerTls};
 use oteld_rpc::meta::meta_client::MetaClient;
 use oteld_rpc::meta::{RaftCall, RaftRequest};
 use oteld_types::MetaId;
 use parking_lot::Mutex;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::addresses::Addresses;
-use super::{Types, to_msgpack};
+use super::format::{self, AppendRequest, AppendResponse, to_msgpack};
+use super::snapshot_transfer::chunks;
+use super::{Snapshot, Types};
 use crate::edition::EditionChannel;
 use crate::membership::{Founder, MetaNode};
 
@@ -92,32 +95,48 @@ pub(crate) struct Link {
     node: MetaNode,
 }
 
-type CallResult<T, E = RaftError<MetaId>> = Result<T, RPCError<MetaId, MetaNode, E>>;
-
 impl Link {
-    async fn call<Q, T, E>(&self, call: RaftCall, request: &Q) -> CallResult<T, E>
-    where
-        Q: Serialize,
-        T: DeserializeOwned,
-        E: std::error::Error + DeserializeOwned,
-    {
-        let unreachable = |error: &tonic::Status| RPCError::Unreachable(Unreachable::new(error));
+    /// Sends one request. openraft leaves its timeout to the transport.
+    async fn call<T: DeserializeOwned>(
+        &self,
+        call: RaftCall,
+        request: impl Serialize + Send,
+        option: &RPCOption,
+    ) -> Result<T, RPCError<Types>> {
         let attempt = self.channels.addresses.attempt(self.target, &self.node);
-        let mut client = self
-            .channels
-            .client(&attempt.address)
-            .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+        let mut client = self.channels.client(&attempt.address).map_err(|error| Unreachable::new(&error))?;
         let request = RaftRequest {
             call: call.into(),
             target: self.target.0,
             target_incarnation: Bytes::copy_from_slice(&self.node.incarnation.0.to_be_bytes()),
-            packed: to_msgpack(request).into(),
+            packed: to_msgpack(&request).into(),
         };
-        let reply = client.raft(request).await.map_err(|status| unreachable(&status))?;
+        let reply = tokio::time::timeout(option.hard_ttl(), client.raft(request))
+            .await
+            .map_err(|elapsed| NetworkError::new(&elapsed))?
+            .map_err(|status| Unreachable::new(&status))?;
         attempt.succeeded();
-        let result: Result<T, E> = rmp_serde::from_slice(&reply.into_inner().packed)
-            .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        result.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+        // Members of 0.2.0 put their errors into the reply, in openraft's encoding.
+        let result: Result<T, IgnoredAny> =
+            rmp_serde::from_slice(&reply.into_inner().packed).map_err(|error| NetworkError::new(&error))?;
+        Ok(result.map_err(|_| Unreachable::from_string("the member cannot serve the Raft request"))?)
+    }
+
+    /// Sends `snapshot` as the leader with `vote`. Returns the member's vote, which is greater if it rejected the leader.
+    async fn send_snapshot(
+        &self,
+        vote: format::Vote,
+        snapshot: format::Snapshot,
+        option: &RPCOption,
+    ) -> Result<format::Vote, RPCError<Types>> {
+        for chunk in chunks(vote, snapshot) {
+            let response: format::SnapshotResponse =
+                self.call(RaftCall::InstallSnapshot, chunk, option).await?;
+            if response.vote > vote {
+                return Ok(response.vote);
+            }
+        }
+        Ok(vote)
     }
 }
 
@@ -129,29 +148,54 @@ impl RaftNetworkFactory<Types> for Channels {
     }
 }
 
-// openraft puts a timeout around every call.
-impl RaftNetwork<Types> for Link {
+impl RaftNetworkV2<Types> for Link {
+    type SnapshotData = Bytes;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> CallResult<AppendEntriesResponse<MetaId>> {
-        self.call(RaftCall::AppendEntries, &request).await
+        option: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let previous = request.prev_log_id;
+        let last = request.last_log_id();
+        match self.call(RaftCall::AppendEntries, AppendRequest::from(request), &option).await? {
+            AppendResponse::Success => Ok(Ok(last)),
+            AppendResponse::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
+            AppendResponse::Conflict => match previous {
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+                None => {
+                    Err(Unreachable::from_string("the member reports a conflict before the first entry")
+                        .into())
+                }
+            },
+        }
     }
 
-    async fn install_snapshot(
+    async fn vote(
         &mut self,
-        request: InstallSnapshotRequest<Types>,
-        _: RPCOption,
-    ) -> CallResult<InstallSnapshotResponse<MetaId>, RaftError<MetaId, InstallSnapshotError>> {
-        self.call(RaftCall::InstallSnapshot, &request).await
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = format::VoteRequest::from(request);
+        let response: format::VoteResponse = self.call(RaftCall::Vote, request, &option).await?;
+        Ok(response.into())
     }
 
-    async fn vote(&mut self, request: VoteRequest<MetaId>, _: RPCOption) -> CallResult<VoteResponse<MetaId>> {
-        self.call(RaftCall::Vote, &request).await
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.send_snapshot(vote.into(), snapshot.into(), &option) => Ok(SnapshotResponse::new(sent?.into())),
+        }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_BACKOFF))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_BACKOFF)))
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use openraft::{CommittedLeaderId, Membership, SnapshotMeta, StoredMembership, Vote};
 use oteld_env::Disk;
 use oteld_types::MetaId;
 
+use super::format::{
+    LeaderId, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote, to_msgpack,
+};
 use super::log_store::{PURGED, VOTE};
-use super::state_machine::StoredSnapshot;
-use super::{BackendError, Change, LogBackend, LogId, to_msgpack};
+use super::{BackendError, Change, LogBackend};
 use crate::checked_file;
 use crate::membership::MetaNode;
 use crate::state::ClusterState;
@@ -26,18 +27,15 @@ pub(crate) fn force_new_group(
     (id, node): (MetaId, MetaNode),
     state: &ClusterState,
 ) -> Result<(), BackendError> {
-    let last = LogId::new(CommittedLeaderId::new(TERM, id), state.changed_at);
-    let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]));
-    let meta = SnapshotMeta {
-        last_log_id: Some(last),
-        last_membership: StoredMembership::new(Some(last), members),
-        snapshot_id: last.to_string(),
-    };
-    checked_file::write(disk, snapshot, &to_msgpack(&StoredSnapshot { meta, state: state.encode() }))?;
+    let leader_id = LeaderId { term: TERM, node_id: id };
+    let last = LogId { leader_id, index: state.changed_at };
+    let membership = Membership { configs: vec![BTreeSet::from([id])], nodes: BTreeMap::from([(id, node)]) };
+    let meta = SnapshotMeta::new(Some(last), StoredMembership { log_id: Some(last), membership });
+    checked_file::write(disk, snapshot, &to_msgpack(&Snapshot { meta, state: state.encode().into() }))?;
     log.write(vec![
         Change::PurgeThrough(last.index),
         Change::Set(PURGED, to_msgpack(&last)),
-        Change::Set(VOTE, to_msgpack(&Vote::new(TERM, id))),
+        Change::Set(VOTE, to_msgpack(&Vote { leader_id, committed: false })),
     ])?;
     log.sync()
 }

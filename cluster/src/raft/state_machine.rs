@@ -1,28 +1,23 @@
 //! The Raft state machine: the metadata in memory and its latest snapshot on disk. On startup, Raft replays
 //! the log entries after the snapshot.
 
-use std::io::Cursor;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StorageError, StorageIOError,
-    StoredMembership,
-};
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StoredMembership};
 use oteld_env::Env;
-use oteld_types::MetaId;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::full_disk::disk_error;
-use super::{AppliedState, ApplyResult, LogBackend, LogId, Types, to_msgpack};
+use super::format::{self, to_msgpack};
+use super::{AppliedState, LogBackend, Snapshot, Types};
 use crate::checked_file;
-use crate::membership::MetaNode;
 use crate::state::ClusterState;
-
-type Snapshot = openraft::Snapshot<Types>;
 
 /// One member's Raft state machine. Clones share the same state.
 #[derive(Clone)]
@@ -34,37 +29,16 @@ pub(crate) struct StateMachine {
     /// written.
     _log: Arc<dyn LogBackend>,
     applied: Arc<Mutex<MachineState>>,
-    snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
+    /// The content of the snapshot file. Locked while the file is written.
+    snapshot: Arc<tokio::sync::Mutex<Option<Snapshot>>>,
     publish: Arc<watch::Sender<Arc<ClusterState>>>,
 }
 
 #[derive(Clone, Default)]
 struct MachineState {
-    last: Option<LogId>,
-    membership: StoredMembership<MetaId, MetaNode>,
+    last: Option<LogIdOf<Types>>,
+    membership: StoredMembershipOf<Types>,
     state: Arc<ClusterState>,
-}
-
-/// On-disk format of a Raft snapshot.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct StoredSnapshot {
-    pub(super) meta: SnapshotMeta<MetaId, MetaNode>,
-    #[serde(with = "serde_bytes_vec")]
-    pub(super) state: Vec<u8>,
-}
-
-/// Serializes a `Vec<u8>` as MessagePack binary instead of an array of integers.
-mod serde_bytes_vec {
-    use bytes::Bytes;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(bytes)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        Ok(Bytes::deserialize(deserializer)?.into())
-    }
 }
 
 impl StateMachine {
@@ -72,20 +46,21 @@ impl StateMachine {
     ///
     /// # Errors
     /// If the snapshot file is unreadable or corrupt.
-    pub(crate) async fn open(env: Env, path: PathBuf, log: Arc<dyn LogBackend>) -> std::io::Result<Self> {
+    pub(crate) async fn open(env: Env, path: PathBuf, log: Arc<dyn LogBackend>) -> io::Result<Self> {
         let disk = env.disk.clone();
         let file = path.clone();
         let bytes = env.tasks.blocking(move || checked_file::read(&*disk, &file)).await?;
         let mut applied = MachineState::default();
         let mut snapshot = None;
         if let Some(bytes) = bytes {
-            let saved: StoredSnapshot = rmp_serde::from_slice(&bytes).map_err(std::io::Error::other)?;
-            applied = restored(&saved).map_err(std::io::Error::other)?;
+            let saved: format::Snapshot = rmp_serde::from_slice(&bytes).map_err(io::Error::other)?;
+            let saved = Snapshot::from(saved);
+            applied = restored(&saved)?;
             snapshot = Some(saved);
         }
         let publish = Arc::new(watch::Sender::new(applied.state.clone()));
         let applied = Arc::new(Mutex::new(applied));
-        let snapshot = Arc::new(Mutex::new(snapshot));
+        let snapshot = Arc::new(tokio::sync::Mutex::new(snapshot));
         Ok(StateMachine { env, path, _log: log, applied, snapshot, publish })
     }
 
@@ -100,62 +75,60 @@ impl StateMachine {
         AppliedState { index: applied.last.map_or(0, |last| last.index), state: applied.state.clone() }
     }
 
-    async fn save(&self, saved: StoredSnapshot) -> Result<(), StorageError<MetaId>> {
-        let signature = saved.meta.signature();
+    /// Replaces the snapshot file, unless it is newer: openraft can install the leader's snapshot and purge the log
+    /// while an older one is being built.
+    pub(super) async fn save(&self, snapshot: Snapshot) -> io::Result<()> {
+        let mut saved = self.snapshot.lock().await;
+        if saved.as_ref().is_some_and(|saved| saved.meta.last_log_id > snapshot.meta.last_log_id) {
+            return Ok(());
+        }
         let disk = self.env.disk.clone();
         let path = self.path.clone();
-        let bytes = to_msgpack(&saved);
-        let written = self.env.tasks.blocking(move || checked_file::write(&*disk, &path, &bytes)).await;
-        written.map_err(|error| StorageIOError::write_snapshot(Some(signature), disk_error(&error)))?;
-        *self.snapshot.lock() = Some(saved);
+        let bytes = to_msgpack(&format::Snapshot::from(snapshot.clone()));
+        self.env.tasks.blocking(move || checked_file::write(&*disk, &path, &bytes)).await?;
+        *saved = Some(snapshot);
         Ok(())
     }
 }
 
-fn restored(saved: &StoredSnapshot) -> Result<MachineState, rmp_serde::decode::Error> {
+fn restored(saved: &Snapshot) -> io::Result<MachineState> {
     Ok(MachineState {
         last: saved.meta.last_log_id,
         membership: saved.meta.last_membership.clone(),
-        state: Arc::new(ClusterState::decode(&saved.state)?),
+        state: Arc::new(ClusterState::decode(&saved.snapshot).map_err(io::Error::other)?),
     })
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError<MetaId>> {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let applied = self.applied.lock().clone();
-        let snapshot_id = applied.last.map_or_else(|| "empty".to_owned(), |last| last.to_string());
-        let meta =
-            SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership, snapshot_id };
-        let saved = StoredSnapshot { meta, state: applied.state.encode() };
-        let snapshot = readable(&saved);
-        self.save(saved).await?;
+        let meta = SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership };
+        let snapshot = Snapshot { meta, snapshot: applied.state.encode().into() };
+        self.save(snapshot.clone()).await?;
         Ok(snapshot)
     }
 }
 
-fn readable(saved: &StoredSnapshot) -> Snapshot {
-    Snapshot { meta: saved.meta.clone(), snapshot: Box::new(Cursor::new(saved.state.clone())) }
-}
-
 impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = Bytes;
     type SnapshotBuilder = StateMachine;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId>, StoredMembership<MetaId, MetaNode>), StorageError<MetaId>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
         let applied = self.applied.lock();
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResult>, StorageError<MetaId>>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = openraft::Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
+        let entries: Vec<EntryResponder<Types>> = entries.try_collect().await?;
         let mut applied = self.applied.lock();
         let mut answers = Vec::new();
         let mut next = applied.state.clone();
-        for entry in entries {
+        for (entry, responder) in entries {
             applied.last = Some(entry.log_id);
             let answer = match entry.payload {
                 EntryPayload::Blank => None,
@@ -167,65 +140,34 @@ impl RaftStateMachine<Types> for StateMachine {
                     None
                 }
             };
-            answers.push(ApplyResult(answer));
+            answers.extend(responder.map(|responder| (responder, answer)));
         }
         if next.changed_at != applied.state.changed_at {
             applied.state = next;
             self.publish.send_replace(applied.state.clone());
         }
-        Ok(answers)
+        // Respond last, so that a proposer finds its change in the published state.
+        for (responder, answer) in answers {
+            responder.send(answer);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> StateMachine {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<MetaId>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<MetaId, MetaNode>,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError<MetaId>> {
-        let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
-        let applied = restored(&saved)
-            .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)))?;
-        self.save(saved).await?;
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: Bytes) -> io::Result<()> {
+        let snapshot = Snapshot { meta: meta.clone(), snapshot };
+        let applied = restored(&snapshot)?;
+        self.save(snapshot).await?;
         let state = applied.state.clone();
         *self.applied.lock() = applied;
         self.publish.send_replace(state);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<MetaId>> {
-        Ok(self.snapshot.lock().as_ref().map(readable))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    /// openraft defines most fields of a snapshot file, and an update of it must not rename them.
-    #[test]
-    fn the_fields_of_a_snapshot_are_pinned() {
-        let log_id = |index| json!({ "leader_id": { "term": 2, "node_id": 1 }, "index": index });
-        let member =
-            json!({ "name": "node-1", "address": "10.0.0.1:7070", "incarnation": format!("{:032x}", 7) });
-        let membership = json!({ "configs": [[1]], "nodes": { "1": member } });
-        let fields = json!({
-            "meta": {
-                "last_log_id": log_id(1000),
-                "last_membership": { "log_id": log_id(3), "membership": membership },
-                "snapshot_id": "T2-N1-1000",
-            },
-            "state": [128],
-        });
-        let snapshot: StoredSnapshot = serde_json::from_value(fields.clone()).expect("the fields are known");
-        assert_eq!(json!(snapshot), fields);
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.snapshot.lock().await.clone())
     }
 }

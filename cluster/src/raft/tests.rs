@@ -8,11 +8,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use openraft::StorageError;
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{AsyncRuntime, RaftSnapshotBuilder};
 use oteld_env::{Env, Random, RealDisk};
 use oteld_types::MetaId;
 use tempfile::TempDir;
 
+use super::format::to_msgpack;
 use super::log_store::LogStore;
 use super::state_machine::StateMachine;
 use super::*;
@@ -33,7 +36,7 @@ fn open_log(dir: &Path) -> Result<SledLog, BackendError> {
 struct SledStores;
 struct SimulatedStores;
 
-type Built = Result<(TempDir, LogStore, StateMachine), StorageError<MetaId>>;
+type Built = Result<(TempDir, LogStore, StateMachine), StorageError<Types>>;
 
 async fn stores(make: impl Fn(&Path) -> std::sync::Arc<dyn LogBackend>) -> Built {
     let dir = tempfile::tempdir().expect("a directory");
@@ -59,28 +62,42 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for SimulatedStores {
 
 #[test]
 fn the_sled_log_passes_openrafts_suite() {
-    Suite::test_all(SledStores).expect("passes");
+    SeededRuntime::run(Suite::test_all(SledStores)).expect("passes");
 }
 
 #[test]
 fn the_simulated_log_passes_openrafts_suite() {
-    Suite::test_all(SimulatedStores).expect("passes");
+    SeededRuntime::run(Suite::test_all(SimulatedStores)).expect("passes");
 }
 
 #[test]
 fn a_seed_decides_the_election_timeouts() {
     let draw = |seed| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let timeout = || openraft::Config::default().new_rand_election_timeout::<runtime::SeededRuntime>();
+        let timeout = || openraft::Config::default().new_rand_election_timeout::<SeededRuntime>();
         let spawned = async move {
-            let task = <runtime::SeededRuntime as openraft::AsyncRuntime>::spawn(async move { timeout() });
+            let task = SeededRuntime::spawn(async move { timeout() });
             (timeout(), task.await.expect("ends"))
         };
-        runtime.block_on(runtime::with_random(Random::from_seed(seed), spawned))
+        runtime.block_on(SeededRuntime::scope(seed, spawned))
     };
     assert_eq!(draw(5), draw(5));
     let distinct: std::collections::BTreeSet<_> = (0..10).map(draw).collect();
     assert!(distinct.len() > 5, "seeds differ: {distinct:?}");
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_built_late_does_not_replace_a_newer_one() {
+    let (dir, _, mut machine) = SimulatedStores.build().await.expect("opens");
+    let mut newer = machine.build_snapshot().await.expect("builds");
+    newer.meta.last_log_id = Some(openraft::testing::log_id::<Types>(1, MetaId(1), 9));
+    // The file is written before the installed state is applied, and a builder can start in between.
+    machine.save(newer.clone()).await.expect("saves");
+    machine.build_snapshot().await.expect("builds");
+    let log = std::sync::Arc::new(SimulatedLog::new());
+    let mut reopened =
+        StateMachine::open(Env::real(), dir.path().join("snapshot"), log).await.expect("opens");
+    assert_eq!(reopened.applied_state().await.expect("reads").0, newer.meta.last_log_id);
 }
 
 fn entries(range: std::ops::Range<u64>, length: usize) -> Vec<Change> {
@@ -246,20 +263,19 @@ fn write_until_killed(dir: &Path) -> ! {
 /// Builds a Raft log and a matching vote file, then damages the log with `change`. Returns a description of
 /// the data loss detected by comparing the two, if any.
 async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
-    use openraft::storage::RaftLogStorage;
     let dir = tempfile::tempdir().expect("a directory");
     let disk = std::sync::Arc::new(RealDisk::new());
     let log = SimulatedLog::new();
     let promise = VoteFile::new(disk, dir.path().join("promise"));
     let mut store = LogStore::new(std::sync::Arc::new(log.clone()), promise.clone(), Env::real().tasks);
-    let packed =
-        |index| Change::Put(index, to_msgpack(&openraft::testing::blank_ent::<Types>(1, MetaId(1), index)));
+    let blank = |index| format::Entry::from(openraft::testing::blank_ent::<Types>(1, MetaId(1), index));
+    let packed = |index| Change::Put(index, to_msgpack(&blank(index)));
     log.write((0..5).map(packed).collect()).expect("writes");
     store.save_vote(&openraft::Vote::new(1, MetaId(1))).await.expect("saves");
     store.save_vote(&openraft::Vote::new(2, MetaId(2))).await.expect("saves");
     assert_eq!(promise.detect_rollback(&log).expect("reads"), None);
-    let cut = openraft::testing::log_id(1, MetaId(1), 4);
-    store.truncate(cut).await.expect("truncates");
+    let kept = openraft::testing::log_id::<Types>(1, MetaId(1), 3);
+    store.truncate_after(Some(kept)).await.expect("truncates");
     assert_eq!(promise.detect_rollback(&log).expect("reads"), None, "the log was cut in order");
     change(&log);
     promise.detect_rollback(&log).expect("reads")
@@ -268,7 +284,7 @@ async fn broken_by(change: impl FnOnce(&SimulatedLog)) -> Option<String> {
 #[tokio::test]
 async fn a_log_older_than_the_persisted_vote_is_detected() {
     let older_vote = |log: &SimulatedLog| {
-        let vote = to_msgpack(&openraft::Vote::new(1, MetaId(1)));
+        let vote = to_msgpack(&format::Vote::from(openraft::Vote::new(1, MetaId(1))));
         log.write(vec![Change::Set("vote", vote)]).expect("writes");
     };
     let reason = broken_by(older_vote).await.expect("is a rollback");

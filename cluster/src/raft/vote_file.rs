@@ -6,19 +6,18 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft::{RaftLogId, Vote};
 use oteld_env::Disk;
-use oteld_types::MetaId;
 use serde::{Deserialize, Serialize};
 
-use super::log_store::{entry, last_log_id, purged, vote};
-use super::{BackendError, LogBackend, LogId, to_msgpack};
+use super::format::{LogId, Vote, to_msgpack};
+use super::log_store::{last_log_id, vote};
+use super::{BackendError, LogBackend};
 use crate::checked_file;
 
 /// The member's last Raft vote, and the id of its last log entry at the time of that vote.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct PersistedVote {
-    vote: Vote<MetaId>,
+    vote: Vote,
     last: Option<LogId>,
 }
 
@@ -36,26 +35,16 @@ impl VoteFile {
     }
 
     /// Persists `vote` and the log position `last`. Both must already be durable in the log.
-    pub(super) fn save(&self, vote: Vote<MetaId>, last: Option<LogId>) -> io::Result<()> {
+    pub(super) fn save(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         self.write(PersistedVote { vote, last })
     }
 
-    /// Lowers the recorded log position below `index`. Call this before truncating the log from `index`.
-    pub(super) fn lower(&self, index: u64, log: &dyn LogBackend) -> Result<(), BackendError> {
-        let Some(promise) =
-            self.read()?.filter(|promise| promise.last.is_some_and(|last| last.index >= index))
-        else {
-            return Ok(());
-        };
-        let before = match index.checked_sub(1) {
-            Some(before) => log.read(before..index)?.pop(),
-            None => None,
-        };
-        let last = match before {
-            Some((before, bytes)) => Some(*entry(before, &bytes)?.get_log_id()),
-            None => purged(log)?,
-        };
-        Ok(self.write(PersistedVote { last, ..promise })?)
+    /// Lowers the recorded log position to `kept`. Call this before removing the log entries after `kept`.
+    pub(super) fn lower(&self, kept: Option<LogId>) -> Result<(), BackendError> {
+        match self.read()? {
+            Some(promise) if promise.last > kept => Ok(self.write(PersistedVote { last: kept, ..promise })?),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the log against the persisted vote. Returns a description if the log lost a vote or entries,
@@ -72,7 +61,7 @@ impl VoteFile {
         let Some(promise) = self.read()? else { return Ok(None) };
         let last = last_log_id(log)?;
         if !vote.is_some_and(|vote| vote >= promise.vote) {
-            return Ok(Some(format!("the Raft log has vote {vote:?}, expected at least {}", promise.vote)));
+            return Ok(Some(format!("the Raft log has vote {vote:?}, expected at least {:?}", promise.vote)));
         }
         if last < promise.last {
             return Ok(Some(format!("the Raft log ends at {last:?}, expected at least {:?}", promise.last)));

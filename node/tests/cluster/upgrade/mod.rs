@@ -4,6 +4,7 @@
 //! the binary in `OTELD_OLDER`, which `.ci/long` builds from the last release.
 
 mod history;
+mod meta_group;
 
 use std::collections::BTreeMap;
 use std::fs;
