@@ -5,6 +5,7 @@
 //! and lists have a 32-bit length prefix, so different values never encode identically. Attributes keep the
 //! order in which they were sent.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,8 +14,8 @@ use crate::column::{FormatError, Reader, Scalar, values};
 use crate::model::identity::kind_code;
 use crate::model::remote_write::HaReplica;
 use crate::model::{
-    AnyValue, Attributes, Exemplar, LogRecord, LogRow, Metric, MetricRow, Point, PointValue, RecentStrings,
-    Resource, Scope, Span, SpanRow, Stream,
+    AnyValue, Attributes, Exemplar, LogRecord, LogRow, Metric, MetricKind, MetricRow, Point, PointValue,
+    RecentStrings, Resource, Scope, Span, SpanRow, Stream,
 };
 
 /// Maximum nesting depth of arrays and key-value lists that can be decoded. Ingestion must reject deeper
@@ -87,6 +88,50 @@ pub fn supersedes<'r>(new: impl Into<RowRef<'r>>, held: impl Into<RowRef<'r>>) -
 /// Same as [`supersedes`], for points without their series.
 pub fn point_supersedes(new: &Point, held: &Point) -> bool {
     is_greater(&point_bytes(new), &point_bytes(held))
+}
+
+/// Returns the part of a point's key that follows its series and time. Deltas with different amounts are not retries of each
+/// other, so both count. Those at a whole millisecond have revisions instead: a front moves all others (PROTOCOL, F4).
+///
+/// Every [`PointProjection`](crate::scan::PointProjection) includes the amount.
+pub fn delta_amount(kind: MetricKind, point: &Point) -> u64 {
+    if !kind.is_delta() || point.time_unix_nano.is_multiple_of(1_000_000) {
+        return 0;
+    }
+    match &point.value {
+        PointValue::Int(value) => *value as u64,
+        PointValue::Double(value) => value.to_bits(),
+        PointValue::Histogram(histogram) => histogram.count,
+        PointValue::ExponentialHistogram(histogram) => histogram.count,
+        PointValue::None | PointValue::Summary(_) | PointValue::NativeHistogram(_) => 0,
+    }
+}
+
+/// Sorts the points of one series by key, and keeps the greatest of each key. Calls `point` only for equal times.
+pub fn dedup_points<T>(
+    rows: &mut Vec<T>,
+    kind: MetricKind,
+    time_unix_nano: impl Fn(&T) -> u64,
+    point: impl Fn(&T) -> Cow<'_, Point>,
+) {
+    rows.sort_by_key(&time_unix_nano);
+    if kind.is_delta() {
+        for run in rows.chunk_by_mut(|a, b| time_unix_nano(a) == time_unix_nano(b)) {
+            run.sort_by_cached_key(|row| delta_amount(kind, &point(row)));
+        }
+    }
+    rows.dedup_by(|later, kept| {
+        if time_unix_nano(later) != time_unix_nano(kept) {
+            return false;
+        }
+        let new = point(later);
+        let held = point(kept);
+        let is_same = delta_amount(kind, &new) == delta_amount(kind, &held);
+        if is_same && point_supersedes(&new, &held) {
+            std::mem::swap(later, kept);
+        }
+        is_same
+    });
 }
 
 /// Keeps one of each run of rows with the same key: the one that `supersedes` the others.

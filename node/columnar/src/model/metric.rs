@@ -34,6 +34,16 @@ impl MetricKind {
     pub fn is_scalar(self) -> bool {
         matches!(self, MetricKind::Gauge | MetricKind::Sum { .. })
     }
+
+    /// Returns whether each point counts only its own interval.
+    pub fn is_delta(self) -> bool {
+        match self {
+            MetricKind::Sum { temporality, .. }
+            | MetricKind::Histogram { temporality }
+            | MetricKind::ExponentialHistogram { temporality } => temporality == Temporality::Delta,
+            MetricKind::Gauge | MetricKind::Summary => false,
+        }
+    }
 }
 
 /// A metric's descriptor. `description` and `metadata` are not part of its identity.

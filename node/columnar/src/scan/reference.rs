@@ -13,6 +13,7 @@ use super::{
     BatchVisitor, ColumnBatch, PointProjection, Projection, Scan, ScanBudget, ScanError, ScanMetadata,
     ScanRequest, ScanScope, SelectSeries, SeriesSamples, SourceVersion, SourceVisitor,
 };
+use crate::column::canonical::delta_amount;
 use crate::model::{
     LogRow, MetricRow, Point, Rows, Series, SeriesId, Shard, Signal, SpanRow, Stream, Tenant,
 };
@@ -106,10 +107,11 @@ impl Scan for RowSet {
         select: &mut dyn SelectSeries,
         visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut all: BTreeMap<SeriesId, (Arc<Series>, BTreeMap<u64, Point>)> = BTreeMap::new();
+        let mut all: BTreeMap<SeriesId, (Arc<Series>, BTreeMap<(u64, u64), Point>)> = BTreeMap::new();
         for row in self.points(scope) {
             let entry = all.entry(row.series.id).or_insert_with(|| (row.series.clone(), BTreeMap::new()));
-            entry.1.insert(row.point.time_unix_nano, projection.apply(row.point.clone()));
+            let key = (row.point.time_unix_nano, delta_amount(row.series.metric.kind, &row.point));
+            entry.1.insert(key, projection.apply(row.point.clone()));
         }
         for (series, points) in all.into_values() {
             if select.matches_metric(&series.metric) && select.matches(&series) {

@@ -1,8 +1,10 @@
 //! Merges points series by series. Series stay dictionary-encoded, and points are moved as ranges of columns.
 
+use std::borrow::Cow;
+
 use oteld_columnar::column::FormatError;
-use oteld_columnar::column::canonical::{dedup_rows, point_supersedes};
-use oteld_columnar::model::{Point, SeriesId};
+use oteld_columnar::column::canonical::dedup_points;
+use oteld_columnar::model::{MetricKind, Point, SeriesId};
 use oteld_columnar::series::{Dictionary, DictionaryBuilder, Remapping, SeriesColumns};
 use oteld_env::bound;
 
@@ -84,7 +86,7 @@ pub(crate) struct SeriesMerge {
 
 impl SeriesMerge {
     /// Visits the points of each series id, in key order, without those before `floor_unix_nano`. The chunk has one run
-    /// per variant, sorted by time, and no timestamp occurs twice in it. The dictionary is the same in all calls.
+    /// per variant, sorted by time, and no key occurs twice in it. The dictionary is the same in all calls.
     pub(crate) fn merge_group(
         &mut self,
         inputs: Vec<MergeInput<'_>>,
@@ -108,13 +110,20 @@ impl SeriesMerge {
             let times = &self.current.points.times;
             let is_regular = self.current.ends.len() == 1 && times.is_sorted_by(|a, b| a < b);
             if !is_regular || times[0] < floor_unix_nano {
-                self.current = normalize(std::mem::take(&mut self.current), floor_unix_nano);
+                self.normalize(floor_unix_nano);
             }
             if !self.current.ends.is_empty() {
                 visit(self.builder.dictionary(), &mut self.current)?;
             }
         }
         Ok(())
+    }
+
+    fn normalize(&mut self, floor_unix_nano: u64) {
+        if !self.current.ends.is_empty() {
+            let kind = self.builder.dictionary().metric_of(self.current.series.get(0)).kind;
+            self.current = normalize(std::mem::take(&mut self.current), kind, floor_unix_nano);
+        }
     }
 
     fn add_run(&mut self, Cursor { input, chunk, run, .. }: &mut Cursor<'_>) {
@@ -138,15 +147,14 @@ impl SeriesMerge {
     }
 }
 
-/// Sorts and deduplicates the points of one series id by time, removes the expired ones, and unites equal variants.
-fn normalize(mut chunk: SeriesChunk, floor_unix_nano: u64) -> SeriesChunk {
+/// Sorts and deduplicates the points of one series id, removes the expired ones, and unites equal variants.
+fn normalize(mut chunk: SeriesChunk, kind: MetricKind, floor_unix_nano: u64) -> SeriesChunk {
     let mut points: Vec<(usize, Point)> = Vec::with_capacity(chunk.points.len());
     for run in 0..chunk.ends.len() {
         points.extend(chunk.rows(run).map(|row| (run, chunk.points.take(row))));
     }
     points.retain(|(_, point)| point.time_unix_nano >= floor_unix_nano);
-    points.sort_by_key(|(_, point)| point.time_unix_nano);
-    dedup_rows(&mut points, |(_, point)| point.time_unix_nano, |new, held| point_supersedes(&new.1, &held.1));
+    dedup_points(&mut points, kind, |(_, point)| point.time_unix_nano, |(_, point)| Cow::Borrowed(point));
     let variant = |(run, _): &(usize, Point)| chunk.series.get(*run);
     if chunk.ends.len() > 1 {
         points.sort_by_key(variant);

@@ -1,17 +1,19 @@
 //! Tests of scans over rows that are duplicated, superseded or split across pages, segments and memtables.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_columnar::batch::Batch;
 use oteld_columnar::column::canonical::{row_bytes, value_bytes};
 use oteld_columnar::model::{
-    AnyValue, Attributes, LogRow, RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window,
+    AnyValue, Attributes, LogRow, MetricKind, PointValue, RequestId, Rows, Series, Shard, Signal, Span,
+    SpanRow, Temporality, Tenant, Window,
 };
 use oteld_columnar::scan::{
-    Counter, Deduplication, Flow, Listing, Order, Predicate, Projection, QueryMemory, Scan, ScanBudget,
-    ScanMetadata, ScanRequest, ScanScope, read_logs,
+    Counter, Deduplication, Flow, Listing, Order, PointProjection, Predicate, Projection, QueryMemory, Scan,
+    ScanBudget, ScanMetadata, ScanRequest, ScanScope, SeriesSamples, read_logs,
 };
 use oteld_env::Random;
 use oteld_env::disk::{Fault, On};
@@ -219,6 +221,51 @@ async fn records_that_differ_only_in_their_observed_times_count_once_each() {
                 })
                 .unwrap();
             assert_eq!(count, expected.len(), "seed {seed}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn deltas_of_one_time_count_once_for_each_amount() {
+    let kind = MetricKind::Sum { monotonic: true, temporality: Temporality::Delta };
+    for seed in 0..10 {
+        let mut world = dataset::world(seed);
+        let store = world.open().await;
+        let random = world.random.clone();
+        let sample = Request::sample(&random, Signal::Metrics, 200, START..START + 1);
+        let all = sample
+            .parts
+            .into_iter()
+            .flat_map(|(_, rows)| if let Rows::Metrics(rows) = rows { rows } else { vec![] });
+        let template = all.into_iter().find(|row| row.series.metric.kind == kind).unwrap();
+        let mut expected = BTreeSet::new();
+        for _ in 0..12 {
+            let mut row = template.clone();
+            let amount = random.in_range(1..4) as i64;
+            row.point.time_unix_nano = START + random.in_range(1..3);
+            row.point.value = PointValue::Int(amount);
+            expected.insert((row.point.time_unix_nano, amount));
+            let id = RequestId(random.next_u128());
+            let parts = split(Rows::Metrics(vec![row]));
+            world
+                .append(&store, &Request { signal: Signal::Metrics, id, tenant: Tenant::default(), parts })
+                .await;
+            match random.in_range(0..6) {
+                0..3 => store.flush().await.unwrap(),
+                3 => store.compact().await.unwrap(),
+                _ => {}
+            }
+
+            let mut found = Vec::new();
+            let budget = ScanBudget::unlimited();
+            let mut select = |_: &Series| true;
+            let mut visit = |series: SeriesSamples<'_>| {
+                found.extend(series.points().map(|point| (point.time_unix_nano, point.value)));
+                ControlFlow::Continue(())
+            };
+            store.pin().samples(&scope(), &budget, PointProjection::Count, &mut select, &mut visit).unwrap();
+            let points = expected.iter().map(|(time, amount)| (*time, PointValue::Int(*amount)));
+            assert_eq!(found, Vec::from_iter(points), "seed {seed}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 use oteld_columnar::batch::{Batch, PartRows};
-use oteld_columnar::column::canonical::{row_bytes, value_bytes};
+use oteld_columnar::column::canonical::{delta_amount, row_bytes, value_bytes};
 use oteld_columnar::model::sample::Sample;
 use oteld_columnar::model::{
     AnyValue, LogRow, MetricRow, RequestId, Rows, Series, Shard, Signal, SpanRow, Stream, Tenant, Window,
@@ -235,9 +235,14 @@ impl World {
                 match rows {
                     Rows::Metrics(rows) => {
                         let row = &rows[index];
-                        greatest(&mut points, (row.series.id, row.point.time_unix_nano), *shard, row, |r| {
-                            value_bytes(r)
-                        });
+                        let amount = delta_amount(row.series.metric.kind, &row.point);
+                        greatest(
+                            &mut points,
+                            (row.series.id, row.point.time_unix_nano, amount),
+                            *shard,
+                            row,
+                            |r| value_bytes(r),
+                        );
                     }
                     Rows::Logs(rows) => {
                         let row = &rows[index];

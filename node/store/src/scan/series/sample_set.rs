@@ -1,11 +1,12 @@
 //! Collects the points of a scan in columnar form, and merges those of each series.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use oteld_columnar::column::canonical::{dedup_rows, point_supersedes};
-use oteld_columnar::model::Series;
+use oteld_columnar::column::canonical::{dedup_points, point_supersedes};
+use oteld_columnar::model::{MetricKind, Series};
 use oteld_columnar::page::Samples;
 use oteld_columnar::scan::{ScanBudget, ScanError, SeriesSamples};
 use oteld_env::cancellation_point;
@@ -132,7 +133,7 @@ impl SampleSet {
                     runs.iter().for_each(|run| merged.append(&mut chunks[run.chunk as usize], run.rows()));
                     memory.resize(memory.bytes().max(merged.memory_bytes()))?;
                     if !is_ascending {
-                        merged = sort_and_deduplicate(merged);
+                        merged = sort_and_deduplicate(merged, series.metric.kind);
                     }
                     if let Some(deleted) = deleted {
                         let is_live =
@@ -157,14 +158,9 @@ fn is_ascending(chunks: &[Samples], runs: &[Run]) -> bool {
         && runs.windows(2).all(|pair| pair[0].times(chunks).last() < Some(&pair[1].first_unix_nano))
 }
 
-fn sort_and_deduplicate(all: Samples) -> Samples {
+fn sort_and_deduplicate(all: Samples, kind: MetricKind) -> Samples {
     let mut rows: Vec<usize> = (0..all.len()).collect();
-    rows.sort_by_key(|row| all.times[*row]);
-    dedup_rows(
-        &mut rows,
-        |row| all.times[*row],
-        |new, held| point_supersedes(&all.point(*new), &all.point(*held)),
-    );
+    dedup_points(&mut rows, kind, |row| all.times[*row], |row| Cow::Owned(all.point(*row)));
     take_rows(all, &rows)
 }
 
