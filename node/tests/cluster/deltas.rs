@@ -38,7 +38,12 @@ async fn equal_aligned_deltas_of_replicas_are_all_added() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn aligned_deltas_with_a_large_value_are_added_once() {
-    let requests: [&[u64]; 2] = [&[5, 2_000_000], &[5, 5, 3_000_000]];
-    assert_eq!(total_of(&requests.repeat(2), (now() / SECOND - 10) * SECOND).await, "5000015");
+async fn different_deltas_of_one_precise_time_are_each_added_once() {
+    assert_eq!(total_of(&[&[5], &[7], &[5], &[7]], (now() - 10 * SECOND) | 1).await, "12");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn aligned_deltas_with_a_precise_value_are_added_once() {
+    let requests: [&[u64]; 2] = [&[5, 2_000_001], &[5, 5, 3_000_001]];
+    assert_eq!(total_of(&requests.repeat(2), (now() / SECOND - 10) * SECOND).await, "5000017");
 }

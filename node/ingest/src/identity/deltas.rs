@@ -18,8 +18,11 @@ pub(crate) const DELTA_BYTES: usize = 2 * size_of::<((u64, u64), u64)>();
 /// The number of nanoseconds that an identity chooses from. The rest of the millisecond is for [`DeltaTimes`].
 const DELTA_OFFSETS: u64 = 900_000;
 
-/// Replicas often report equal whole numbers below this one.
-const SMALL_NUMBER_MAX: u64 = 1 << 20;
+/// Replicas often report equal numbers with this many significant digits, such as counts and prices.
+const ROUND_DIGITS_MAX: i32 = 6;
+
+/// They also report equal multiples of this number, such as the sizes of buffers.
+const ROUND_BYTES: f64 = 65_536.0;
 
 /// The rows of one resource that has deltas.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,17 +68,24 @@ pub(super) fn identify(
     identity
 }
 
-/// Returns whether no two replicas send these points: a clock has advanced in them, or one has a large or fractional value.
+/// Returns whether no two replicas send these points: a clock has advanced in them, or one has a precise value.
 fn is_unique(rows: &[MetricRow<SeriesRef>]) -> bool {
     let mut clock = Readings::default();
     rows.iter().any(|MetricRow { point, .. }| {
         clock.read(point.start_time_unix_nano);
         clock.read(point.time_unix_nano);
         let (count, sum) = count_and_sum(point);
-        clock.has_advanced()
-            || (count as i64).unsigned_abs() >= SMALL_NUMBER_MAX
-            || sum.is_finite() && (sum.fract() != 0.0 || sum.abs() >= SMALL_NUMBER_MAX as f64)
+        clock.has_advanced() || is_precise(count as i64 as f64) || is_precise(sum)
     })
+}
+
+/// Returns whether a number has the digits of a measurement. The rounding error of a sum, as in 0.1 + 0.2, does not count.
+fn is_precise(number: f64) -> bool {
+    if !number.is_normal() || number % ROUND_BYTES == 0.0 {
+        return false;
+    }
+    let scaled = number * 10_f64.powi(ROUND_DIGITS_MAX - 1 - number.abs().log10().floor() as i32);
+    (scaled - scaled.round()).abs() > 1e-6
 }
 
 /// Returns the integer and the float of a point's value; 0 if it lacks one.
@@ -143,6 +153,18 @@ mod tests {
                 let expected = (time..time + 5).find(|time| taken.insert((series, *time)));
                 assert_eq!(Some(times.take(series, time)), expected);
             }
+        }
+    }
+
+    #[test]
+    fn only_measurements_are_precise() {
+        for round in
+            [0.0, 7.0, -999_999.0, 9.99, 0.1 + 0.2, 3.0 * 9.99, 2e6, 1_048_576.0, f64::NAN, f64::INFINITY]
+        {
+            assert!(!is_precise(round), "{round}");
+        }
+        for precise in [1_000_001.0, -1_234_567.0, 0.012_345_67, 123_456_792.0] {
+            assert!(is_precise(precise), "{precise}");
         }
     }
 

@@ -15,6 +15,9 @@ pub(crate) const FINGERPRINT_BYTES: usize = 96;
 /// The unit of Windows' clocks, which can stand still for milliseconds.
 const WINDOWS_TICK_NANOS: u64 = 100;
 
+/// The distance between the times that a double can hold. Python's loggers convert their clocks through one.
+const DOUBLE_STEP_NANOS: u64 = 256;
+
 /// The indexes of [`Fingerprint::times_unix_nano`].
 const EVENT: usize = 0;
 const OBSERVED: usize = 1;
@@ -152,9 +155,16 @@ fn is_fine(times_unix_nano: impl Iterator<Item = u64>) -> bool {
             return false;
         }
         previous = time;
-        has_nanoseconds |= !time.is_multiple_of(WINDOWS_TICK_NANOS);
+        has_nanoseconds |= !time.is_multiple_of(WINDOWS_TICK_NANOS) && !is_rounded_millisecond(time);
     }
     has_nanoseconds
+}
+
+/// Returns whether a time is a whole millisecond, but for the rounding errors of doubles.
+fn is_rounded_millisecond(time_unix_nano: u64) -> bool {
+    let fraction = time_unix_nano % MILLISECOND_NANOS;
+    time_unix_nano.is_multiple_of(DOUBLE_STEP_NANOS)
+        && fraction.min(MILLISECOND_NANOS - fraction) <= DOUBLE_STEP_NANOS
 }
 
 /// Returns whether a clock that `are_fine` in the record's block has stamped it.

@@ -224,6 +224,17 @@ fn imported_lines_count_once_for_each_source_position_and_content() {
 }
 
 #[test]
+fn milliseconds_that_passed_through_a_double_are_not_precise() {
+    for first in 1..200 {
+        let line = |step: u64| Line { time: ((1.8e9 + (first + step) as f64 / 1e3) * 1e9) as u64, text: 0 };
+        let mut store = Store::new(0);
+        store.receive(&push(&[line(0), line(1)]));
+        store.receive(&push(&[line(1), line(2)]));
+        assert_eq!(store.records.len(), 4, "{first}");
+    }
+}
+
+#[test]
 fn pushed_lines_count_once_if_a_retry_appends_others() {
     for seed in 0..100 {
         let random = Random::from_seed(seed);
@@ -265,7 +276,7 @@ fn ids_are_pinned() {
         ids,
         [
             "bfdd3fcbf198b3f2636f6e74656e7402",
-            "1a4c8cfe2235b7df636f6e74656e7402",
+            "07a222ea8f95a9f5636f6e74656e7402",
             "5119adcfa07dacb8636f6e74656e7402"
         ]
     );
@@ -300,7 +311,7 @@ fn equal_deltas_of_replicas_add_up_and_recognizable_retries_do_not() {
             let counts = Vec::from_iter((0..5).map(|_| random.in_range(1..3)));
             let blocks = Vec::from_iter(counts.iter().zip(1..).map(|(count, number)| match seed % 3 {
                 // Aligned steps and a gauge of memory; aligned steps alone; clocks that meet in one millisecond.
-                0 => replica(time - 60 * SECOND, time, *count, random.in_range(1 << 24..1 << 30)),
+                0 => replica(time - 60 * SECOND, time, *count, random.in_range(1 << 24..1 << 30) | 1),
                 1 => replica(time - 60 * SECOND, time, *count, 1),
                 _ => replica(time - number * MILLISECOND, time + MILLISECOND, *count, 1),
             }));
