@@ -2,7 +2,8 @@
 //!
 //! One bad value must not cost a whole batch, so it also reads what senders write by mistake: the bare `NaN` and `Infinity`
 //! of Python, unescaped control characters, and the unpaired surrogates of a string that JavaScript has truncated inside a
-//! character. These become U+FFFD, as in Go.
+//! character. These become U+FFFD, as in Go. A string with an invalid escape, such as a Windows path, was not escaped at all,
+//! and is read verbatim.
 
 use std::borrow::Cow;
 
@@ -186,7 +187,9 @@ impl<'a> Lexer<'a> {
 
     fn string(&mut self) -> Result<Cow<'a, str>, ParseError> {
         self.position += 1;
+        let start = self.position;
         let mut built: Option<String> = None;
+        let mut is_verbatim = false;
         loop {
             let rest = &self.text[self.position..];
             let plain = rest.bytes().take_while(|byte| *byte != b'"' && *byte != b'\\').count();
@@ -196,21 +199,27 @@ impl<'a> Lexer<'a> {
                 Some(b'"') => {
                     self.position += 1;
                     return Ok(match built {
-                        None => Cow::Borrowed(piece),
-                        Some(built) => Cow::Owned(built + piece),
+                        Some(built) if !is_verbatim => Cow::Owned(built + piece),
+                        _ => Cow::Borrowed(&self.text[start..self.position - 1]),
                     });
                 }
                 Some(_) => {
                     let built = built.get_or_insert_default();
                     built.push_str(piece);
-                    built.push(self.escape()?);
+                    if let Some(character) = self.escape() {
+                        built.push(character);
+                    } else {
+                        is_verbatim = true;
+                        self.position += 1;
+                    }
                 }
                 None => return self.problem("unexpected end of input inside a string"),
             }
         }
     }
 
-    fn escape(&mut self) -> Result<char, ParseError> {
+    /// Returns `None`, and consumes nothing, if the sequence is invalid.
+    fn escape(&mut self) -> Option<char> {
         let code = self.text.as_bytes().get(self.position + 1).copied();
         let character = match code {
             Some(plain @ (b'"' | b'\\' | b'/')) => plain as char,
@@ -220,13 +229,13 @@ impl<'a> Lexer<'a> {
             Some(b'r') => '\r',
             Some(b't') => '\t',
             Some(b'u') => return self.unicode_escape(),
-            _ => return self.problem("invalid JSON escape sequence"),
+            _ => return None,
         };
         self.position += 2;
-        Ok(character)
+        Some(character)
     }
 
-    fn unicode_escape(&mut self) -> Result<char, ParseError> {
+    fn unicode_escape(&mut self) -> Option<char> {
         let unit = |position: usize| {
             let bytes = self.text.as_bytes().get(position..position + 6)?;
             let hex = bytes.strip_prefix(b"\\u")?;
@@ -242,12 +251,9 @@ impl<'a> Lexer<'a> {
             Some(unit) => char::from_u32(unit),
             None => None,
         };
-        let replacement = || unit(self.position).map(|_| char::REPLACEMENT_CHARACTER);
-        let Some(character) = character.or_else(replacement) else {
-            return self.problem("this \\u escape is not a Unicode character");
-        };
+        let character = character.or_else(|| unit(self.position).map(|_| char::REPLACEMENT_CHARACTER))?;
         self.position += if character > '\u{ffff}' { 12 } else { 6 };
-        Ok(character)
+        Some(character)
     }
 
     /// Skips the rest of the value that starts with `token`.
@@ -314,7 +320,6 @@ mod tests {
             "1e",
             "+1",
             "Nan",
-            "\"\\x\"",
             "\"a",
             "[1 2]",
             "{\"a\" 1}",
@@ -322,10 +327,8 @@ mod tests {
             "[1]]",
             "-",
             "{\"a\":1 \"b\":2}",
-            "\"\\u12\"",
             "[,1]",
             "1e+",
-            "\"\\u+123\"",
         ] {
             assert_eq!(
                 whole(text).is_ok(),
@@ -343,6 +346,8 @@ mod tests {
             ("-Infinity", Token::Number("-Infinity")),
             ("\"a\n\x1b\"", Token::String("a\n\x1b".into())),
             (r#""\ud83e""#, Token::String("\u{fffd}".into())),
+            (r#""C:\new\Users\u12""#, Token::String(r"C:\new\Users\u12".into())),
+            (r#""\u+123\é""#, Token::String(r"\u+123\é".into())),
             (r#""\udd80""#, Token::String("\u{fffd}".into())),
             (r#""\ud83e\u0041""#, Token::String("\u{fffd}A".into())),
         ] {
