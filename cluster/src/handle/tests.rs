@@ -227,8 +227,8 @@ fn the_group_survives_the_loss_and_return_of_its_leader() {
     assert_eq!((state.cluster, setting(&state, "x")), (cluster, Some("2")));
 }
 
-/// Reads from a restarted leader must include all acknowledged writes. Such a leader resumes its old term, so
-/// it does not commit the no-op entry that normally brings the commit index up to date.
+/// Reads from a restarted leader must include all acknowledged writes. It may have lost its commit index, which
+/// only the blank entry of a new term brings up to date.
 #[test]
 fn restarted_leader_serves_no_stale_reads() {
     let places = places();

@@ -510,7 +510,7 @@ pub(super) const RULES: &[Scenario] = &[
     Scenario {
         name: "meta-members-restart-in-an-instant",
         known_from: "track record, seed 34",
-        what: "each meta member in turn loses power and restarts at once, so a leader resumes in the same term",
+        what: "each meta member in turn loses power and restarts at once, before the others elect a new leader",
         shape: with_many_sessions,
         faults: |script| {
             for round in 0..13_usize {
