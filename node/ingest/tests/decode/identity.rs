@@ -40,8 +40,12 @@ impl Store {
     }
 
     fn receive(&mut self, request: &Value) {
-        let body = request.to_string().into_bytes();
-        let id = RequestId(xxh3_128(&body));
+        self.receive_text(&request.to_string());
+    }
+
+    fn receive_text(&mut self, request: &str) {
+        let body = request.as_bytes();
+        let id = RequestId(xxh3_128(body));
         let context = DecodeContext {
             tenant: &Tenant::default(),
             occurrence: Occurrence { id, arrived_unix_nano: START },
@@ -50,10 +54,10 @@ impl Store {
             keeps_entity_refs: true,
         };
         let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
-        let decoded = match request.as_object().unwrap().keys().next().unwrap().as_str() {
-            "streams" => decode_loki_push(PushFormat::Json, context, &body, ticket),
-            "resourceLogs" => decode_json(Signal::Logs, context, &body, ticket),
-            _ => decode_json(Signal::Metrics, context, &body, ticket),
+        let decoded = match request.split('"').nth(1).unwrap() {
+            "streams" => decode_loki_push(PushFormat::Json, context, body, ticket),
+            "resourceLogs" => decode_json(Signal::Logs, context, body, ticket),
+            _ => decode_json(Signal::Metrics, context, body, ticket),
         };
         let mut decoded = decoded.unwrap();
         assert_eq!(decoded.rejection, None);
@@ -209,6 +213,35 @@ fn different_lines_with_one_precise_time_are_all_kept() {
 }
 
 #[test]
+fn every_field_tells_records_apart_but_not_the_order_of_fields() {
+    let attribute =
+        |value| json!([{"key": "a", "value": {"intValue": 1}}, {"key": "b", "value": {"intValue": value}}]);
+    let fields = [
+        ("severityNumber", json!(9)),
+        ("severityText", json!("a")),
+        ("eventName", json!("a")),
+        ("body", json!({"stringValue": "a"})),
+        ("attributes", attribute(1)),
+        ("attributes", attribute(2)),
+        ("droppedAttributesCount", json!(1)),
+        ("flags", json!(1)),
+        ("traceId", json!(format!("{:032x}", 1))),
+        ("traceId", json!(format!("1{:031x}", 0))),
+        ("spanId", json!(format!("{:016x}", 1))),
+    ];
+    let time = format!(r#""observedTimeUnixNano":{}"#, START + 1);
+    let mut store = Store::new(0);
+    for (name, value) in &fields {
+        for record in [format!(r#"{{{time},"{name}":{value}}}"#), format!(r#"{{"{name}":{value},{time}}}"#)] {
+            store.receive_text(&format!(
+                r#"{{"resourceLogs":[{{"scopeLogs":[{{"logRecords":[{record}]}}]}}]}}"#
+            ));
+        }
+    }
+    assert_eq!(store.records.len(), fields.len());
+}
+
+#[test]
 fn imported_lines_count_once_for_each_source_position_and_content() {
     let mut store = Store::new(0);
     for (source, content) in [(1, 1), (2, 1), (1, 2), (1, 1)] {
@@ -275,7 +308,7 @@ fn ids_are_pinned() {
     assert_eq!(
         ids,
         [
-            "bfdd3fcbf198b3f2636f6e74656e7402",
+            "b1ea7040b1216f33636f6e74656e7402",
             "07a222ea8f95a9f5636f6e74656e7402",
             "5119adcfa07dacb8636f6e74656e7402"
         ]
