@@ -187,6 +187,20 @@ pub struct TimedSpan {
 }
 
 impl TimedSpan {
+    pub(super) fn of_row(row: &SpanRow, operations: &mut Operations<'_>) -> Result<Self, ScanError> {
+        let span = &row.span;
+        Ok(TimedSpan {
+            span_id: span.span_id,
+            parent_id: span.parent_span_id,
+            kind: span.kind,
+            operation: operations.intern(service_name(&row.stream.resource), &span.name)?,
+            start: span.start_time_unix_nano,
+            end: span.start_time_unix_nano + duration_nanos(row),
+            status: failure::status(span),
+            weight: TraceState::parse(&span.trace_state).weight(&span.trace_id),
+        })
+    }
+
     pub fn has_failed(&self) -> bool {
         self.status == Span::STATUS_ERROR
     }
@@ -222,20 +236,8 @@ impl Trace {
         budget: &ScanBudget,
     ) -> Result<Self, ScanError> {
         budget.reserve(rows.len() * SPAN_BYTES)?;
-        let convert = |row: &SpanRow| {
-            let span = &row.span;
-            Ok(TimedSpan {
-                span_id: span.span_id,
-                parent_id: span.parent_span_id,
-                kind: span.kind,
-                operation: operations.intern(service_name(&row.stream.resource), &span.name)?,
-                start: span.start_time_unix_nano,
-                end: span.start_time_unix_nano + duration_nanos(row),
-                status: failure::status(span),
-                weight: TraceState::parse(&span.trace_state).weight(&span.trace_id),
-            })
-        };
-        let spans: Vec<TimedSpan> = rows.iter().map(convert).collect::<Result<_, ScanError>>()?;
+        let spans: Vec<TimedSpan> =
+            rows.iter().map(|row| TimedSpan::of_row(row, operations)).collect::<Result<_, ScanError>>()?;
         let mut trace = Trace::default();
         trace.reset(rows[0].span.trace_id, &spans);
         Ok(trace)

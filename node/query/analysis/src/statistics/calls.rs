@@ -2,7 +2,7 @@
 
 use super::super::peers::PeerKind;
 use super::super::trace::{KIND_CONSUMER, KIND_PRODUCER, KIND_SERVER, TimedSpan, Trace};
-use super::{Key, Measure, awaits, reach};
+use super::{Key, Measure, awaits, queue_reach, reach};
 
 /// The client of a call that a server span without a parent received.
 pub const EXTERNAL_CLIENT: &str = "user";
@@ -86,7 +86,7 @@ pub(super) fn incoming(trace: &Trace, index: usize) -> Option<(NumberedEdge, Cal
     let parent = trace.parents[index].map(|parent| &trace.spans[parent]);
     let (connection, client) = match parent {
         Some(parent) if parent.operation.service_hash == span.operation.service_hash => return None,
-        Some(parent) if reach(parent.start, parent.duration()).contains(&span.start) => {
+        Some(parent) if reaches(parent, span) => {
             let is_message = parent.kind == KIND_PRODUCER || span.kind == KIND_CONSUMER;
             (
                 if is_message { Connection::Message } else { Connection::Request },
@@ -100,6 +100,23 @@ pub(super) fn incoming(trace: &Trace, index: usize) -> Option<(NumberedEdge, Cal
     };
     let edge = NumberedEdge { connection, client, server: span.operation.service_number };
     Some((edge, Call::between(parent.filter(|_| connection != Connection::FromBroker), span)))
+}
+
+fn reaches(parent: &TimedSpan, child: &TimedSpan) -> bool {
+    let is_queued = parent.kind == KIND_PRODUCER && child.kind == KIND_CONSUMER;
+    let times = if is_queued { queue_reach(parent.start) } else { reach(parent.start, parent.duration()) };
+    times.contains(&child.start)
+}
+
+/// Returns the call from a producer that the scan of its consumer's trace lacked.
+pub(super) fn lagging(producer: &TimedSpan, consumer: &TimedSpan) -> Option<(NumberedEdge, Call)> {
+    let edge = NumberedEdge {
+        connection: Connection::Message,
+        client: producer.operation.service_number,
+        server: consumer.operation.service_number,
+    };
+    (producer.operation.service_hash != consumer.operation.service_hash && reaches(producer, consumer))
+        .then(|| (edge, Call::between(Some(producer), consumer)))
 }
 
 /// Returns the call from the parent that a consumer has [awaited](awaits), and the start of that parent.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use foldhash::HashMap;
 use itertools::Itertools;
 use oteld_columnar::model::Signal;
-use oteld_columnar::scan::{MemoryReservation, ScanError};
+use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
 use oteld_logql::leaf::scan_lines;
 use oteld_query_foundation::text::scalar_text;
 use oteld_query_foundation::vectorized::{Distinct, Groups};
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::errors::error_logs;
 use super::super::trace::{Operations, Trace, TraceSelection, scan_traces};
+use super::backlog::Backlog;
 use super::calls::{Call, Connection, EXTERNAL_CLIENT, NumberedEdge, awaited, incoming, outgoing};
 use super::distribution::ExampleSpan;
 use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
@@ -61,7 +62,7 @@ enum Subject {
     Call { measure: Measure, edge: NumberedEdge },
 }
 
-struct SpanCollector<'a> {
+pub(super) struct SpanCollector<'a> {
     distributions: HashMap<(Subject, Minute), Distribution>,
     /// Totals are not stored, so they need no exemplars.
     keeps_examples: bool,
@@ -71,7 +72,17 @@ struct SpanCollector<'a> {
     memory: MemoryReservation<'a>,
 }
 
-impl SpanCollector<'_> {
+impl<'a> SpanCollector<'a> {
+    fn new(request: &ComputeRequest, budget: &'a ScanBudget) -> Self {
+        SpanCollector {
+            distributions: HashMap::default(),
+            keeps_examples: request.by_minute,
+            counts_internal_roots: request.with_internal_roots,
+            bytes: 0,
+            memory: budget.reservation(),
+        }
+    }
+
     #[inline]
     fn record(
         &mut self,
@@ -92,7 +103,7 @@ impl SpanCollector<'_> {
     }
 
     #[inline]
-    fn record_call(&mut self, edge: NumberedEdge, call: Call, minute: Minute) {
+    pub(super) fn record_call(&mut self, edge: NumberedEdge, call: Call, minute: Minute) {
         for (measure, nanos) in call.measures() {
             self.record(Subject::Call { measure, edge }, minute, nanos, call.weight, None);
         }
@@ -123,8 +134,11 @@ impl SpanCollector<'_> {
                 self.record_call(edge, call, minute);
             }
         }
+        self.reserve()
+    }
 
-        // Reserve ahead, so that the shared budget is not updated for every trace.
+    /// Reserves ahead, so that the shared budget is not updated for every trace.
+    pub(super) fn reserve(&mut self) -> Result<(), ScanError> {
         if self.bytes > self.memory.bytes() {
             self.memory.resize(self.bytes + self.bytes / 8)?;
         }
@@ -133,7 +147,8 @@ impl SpanCollector<'_> {
 }
 
 impl Subject {
-    fn key(self, operations: &Operations<'_>) -> Key {
+    /// `senders` numbers the clients of messages, and `operations` everything else.
+    fn key(self, operations: &Operations<'_>, senders: &Operations<'_>) -> Key {
         match self {
             Subject::Span { measure, operation, kind, status } => {
                 let operation = operations.get(operation);
@@ -145,7 +160,8 @@ impl Subject {
                 let service = |number| operations.names(number).0;
                 let peer = |number| operations.names(number).1;
                 let (client, server) = match connection {
-                    Connection::Request | Connection::Message => (service(client), service(server)),
+                    Connection::Request => (service(client), service(server)),
+                    Connection::Message => (senders.names(client).0, service(server)),
                     Connection::FromUser => (EXTERNAL_CLIENT, service(server)),
                     Connection::FromBroker => (peer(client), service(server)),
                     Connection::ToPeer(_) => (service(client), peer(server)),
@@ -179,30 +195,31 @@ pub(super) fn with_parents(time_unix_nano: &Range<u64>) -> Range<u64> {
 fn aggregate_spans(context: &LeafContext<'_>, request: &ComputeRequest) -> Result<Aggregates, QueryError> {
     let budget = context.budget;
     let mut operations = Operations::limited(budget, request.names.clone()).with_peers();
-    let mut collector = SpanCollector {
-        distributions: HashMap::default(),
-        keeps_examples: request.by_minute,
-        counts_internal_roots: request.with_internal_roots,
-        bytes: 0,
-        memory: budget.reservation(),
-    };
+    let mut collector = SpanCollector::new(request, budget);
+    let mut backlog = Backlog::new(context, request.names.clone(), SpanCollector::new(request, budget));
     for time in request.ranges() {
         scan_traces(
             context,
             with_parents(&time),
             TraceSelection::SpanStarts(&time),
             &mut operations,
-            &mut |trace| Ok(collector.add(trace, |start| request.minute_of(&time, start))?),
+            &mut |trace| {
+                collector.add(trace, |start| request.minute_of(&time, start))?;
+                backlog.add(trace, &time, |start| request.minute_of(&time, start))
+            },
         )?;
+        backlog.resolve(&time)?;
     }
-    // Sorted, so that sums do not depend on the order of the hash table.
-    let sorted = collector.distributions.into_iter().sorted_unstable_by_key(|(key, _)| *key);
     let mut aggregates = Aggregates::default();
-    for (subject, minutes) in &sorted.chunk_by(|((subject, _), _)| *subject) {
-        let known = aggregates.entry(subject.key(&operations), context)?;
-        for ((_, minute), distribution) in minutes {
-            budget.reserve(distribution.memory_bytes())?;
-            known.entry(minute).or_default().add(&distribution);
+    for (collector, senders) in [(collector, &operations), (backlog.calls, &backlog.producers)] {
+        // Sorted, so that sums do not depend on the order of the hash table.
+        let sorted = collector.distributions.into_iter().sorted_unstable_by_key(|(key, _)| *key);
+        for (subject, minutes) in &sorted.chunk_by(|((subject, _), _)| *subject) {
+            let known = aggregates.entry(subject.key(&operations, senders), context)?;
+            for ((_, minute), distribution) in minutes {
+                budget.reserve(distribution.memory_bytes())?;
+                known.entry(minute).or_default().add(&distribution);
+            }
         }
     }
     Ok(aggregates)

@@ -19,7 +19,8 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Minute, influencing, reach};
+use super::super::trace::KIND_PRODUCER;
+use super::{Minute, influencing, queue_reach, reach};
 
 /// Memory per minute in a map, in bytes.
 const MINUTE_BYTES: usize = 3 * size_of::<(Minute, Fingerprint)>();
@@ -134,15 +135,22 @@ fn scan_source(
         ..ScanRequest::new(signal, &scope, &Predicate::True)
     };
     let mut minutes = HashMap::<Minute, Fingerprint>::default();
+    // The producers of one minute reach the same 61 later ones, so their hashes are summed first.
+    let mut producers = HashMap::<Minute, u64>::default();
     let mut memory = context.budget.reservation();
     source.scan(&request, context.budget, &mut |batch| {
         let durations = if signal == Signal::Traces { batch.durations()? } else { Vec::new() };
+        let kinds = if signal == Signal::Traces { batch.kinds()? } else { Vec::new() };
         let identities = identities(signal, &batch)?;
         for (row, &time) in batch.times()?.iter().enumerate() {
             let duration = durations.get(row).copied();
             let own = Minute::of(time);
             let hash =
                 xxh3_64([time, duration.unwrap_or(0), identities[row]].map(u64::to_le_bytes).as_flattened());
+            if kinds.get(row) == Some(&KIND_PRODUCER) {
+                let sum = producers.entry(own).or_default();
+                *sum = sum.wrapping_add(hash);
+            }
             let affected = duration.map_or(time..time.saturating_add(1), |nanos| reach(time, nanos));
             // A consumer that has waited beyond its reach receives a message at its end.
             let end = time.saturating_add(duration.unwrap_or(0));
@@ -154,8 +162,15 @@ fn scan_source(
                 minutes.entry(minute).or_default().merge(Fingerprint { hash, has_rows, own_hash });
             }
         }
-        memory.resize(minutes.len() * MINUTE_BYTES).map(|()| Flow::Continue)
+        memory.resize((minutes.len() + producers.len()) * MINUTE_BYTES).map(|()| Flow::Continue)
     })?;
+    for (sent, hash) in producers {
+        let last = Minute::of(queue_reach(sent.end_unix_nano() - 1).end - 1);
+        for minute in (sent.0 + 1..=last.0).map(Minute) {
+            minutes.entry(minute).or_default().merge(Fingerprint { hash, ..Fingerprint::default() });
+        }
+        memory.resize(minutes.len() * MINUTE_BYTES)?;
+    }
     Ok(minutes.into_iter().collect())
 }
 

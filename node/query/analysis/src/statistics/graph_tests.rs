@@ -12,10 +12,11 @@ use super::super::admission::{AdmittedNames, OVERFLOW, SERVICE_NAMES_MAX};
 use super::super::tests::{in_memory, run, stream};
 use super::super::trace::{KIND_CLIENT, KIND_CONSUMER, KIND_PRODUCER, KIND_SERVER};
 use super::compute::ComputeRequest;
+use super::fingerprints::FingerprintsRequest;
 use super::links::{LINKS_MAX, LinkedCallsRequest, Links, LinksRequest};
 use super::series::StoredRequest;
 use super::summary::{Edge, Summary};
-use super::tests::compute_within_limits;
+use super::tests::{compute_within_limits, fingerprint_uncached};
 use super::*;
 use super::{compute, links, series};
 
@@ -126,8 +127,8 @@ async fn peers_and_consumers_have_edges_wherever_their_spans_are_stored() {
         failed(linked(span("billing", KIND_CONSUMER, (3, 20, 0), &kafka), [(1, 12), (2, 1), (9, 9)])),
         // The same messages again.
         linked(span("billing", KIND_CONSUMER, (3, 21, 20), &[]), [(1, 12), (1, 12), (2, 1)]),
-        // Out of the producer's reach, and within its own service.
-        linked(span("late", KIND_CONSUMER, (4, 80, 0), &[]), [(1, 12)]),
+        // Out of the reach of a span that is no producer, and within the producer's own service.
+        linked(span("late", KIND_CONSUMER, (4, 80, 0), &[]), [(1, 9)]),
         linked(span("shop", KIND_CONSUMER, (5, 20, 0), &[]), [(1, 12)]),
     ];
     let expected = [
@@ -198,6 +199,41 @@ fn waiting_consumer_has_one_call_in_the_minute_of_its_message() {
         let sent = Minute::of(START + 100 * SECOND_NANOS);
         assert_eq!(edges(&compute_minutes(&[&rows], [sent].into())), expected);
         assert!(edges(&compute_minutes(&[&rows], &request().minutes - &[sent].into())).is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_consumers_have_calls_even_if_their_producer_arrives_last() {
+    for (lag_seconds, is_call) in [(90, true), (1800, true), (3659, true), (3660, false)] {
+        let producer = vec![span("shop", KIND_PRODUCER, (1, 59, 0), &[])];
+        let taken = 59 + lag_seconds;
+        let consumers = vec![
+            failed(span("mail", KIND_CONSUMER, (1, taken, 59), &[])),
+            linked(span("billing", KIND_CONSUMER, (2, taken, 0), &[]), [(1, 59)]),
+        ];
+        let minute = Minute::of(START + taken * SECOND_NANOS);
+        let all = [Rows::Traces(consumers.clone()), Rows::Traces(producer)];
+        let store = TestStore::new(
+            &Random::from_seed(lag_seconds),
+            all.clone().map(|rows| (Shard(SHARDS - 1), rows)),
+        )
+        .await;
+        let calls = ["shop>billing messaging_system/ 1 0", "shop>mail messaging_system/ 1 1"];
+        for minutes in [[minute].into(), [Minute::of(START), minute].into()] {
+            assert_eq!(
+                edges(&compute_minutes(&[&store.store.pin()], minutes)),
+                calls[..2 * usize::from(is_call)],
+                "{lag_seconds} s"
+            );
+        }
+
+        let request = FingerprintsRequest {
+            signal: Signal::Traces,
+            time_unix_nano: minute.start_unix_nano()..minute.end_unix_nano(),
+        };
+        let [before, after] = [in_memory([Rows::Traces(consumers)]), in_memory(all)]
+            .map(|rows| run(&rows, fingerprint_uncached, request.clone()).hash(minute));
+        assert!(before != after || !is_call, "{lag_seconds} s");
     }
 }
 

@@ -16,19 +16,20 @@ use oteld_types::sampling::TraceState;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::admission::{OVERFLOW, escape, hashes};
+use super::super::admission::{AdmittedNames, OVERFLOW, escape, hashes};
 use super::super::failure::has_failed;
-use super::super::trace::{BARE_SPANS, KIND_CONSUMER};
+use super::super::trace::{BARE_SPANS, KIND_CONSUMER, KIND_PRODUCER};
+use super::backlog::earlier_producers;
 use super::calls::{Call, Connection};
 use super::compute::{ComputeRequest, with_parents};
-use super::{Aggregates, Measure, Minute, SKEW_NANOS, awaits, reach};
+use super::{Aggregates, Measure, Minute, SKEW_NANOS, awaits, queue_reach, reach};
 
 /// The maximum number of links in a reply. If there are more, it has a weighted sample of them.
 pub(super) const LINKS_MAX: usize = 1 << 15;
 /// Memory per link, with spare capacity, in bytes.
 const LINK_BYTES: usize = 2 * size_of::<Link>();
 /// Memory per link in the index of their targets, in bytes.
-const INDEX_BYTES: usize = 320;
+const INDEX_BYTES: usize = 384;
 
 /// A request for the links of the consumer spans in the minutes of a computation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -189,7 +190,11 @@ struct Delivery<'a> {
 /// can link to one message, so each minute keeps one: a failed one if there is any, and then the longest.
 fn deliveries<'a>(producer: &SpanRow, links: Vec<(&'a str, &'a Link)>) -> Vec<Delivery<'a>> {
     let sent = producer.span.start_time_unix_nano;
-    let times = reach(sent, duration_nanos(producer));
+    let times = if producer.span.kind == KIND_PRODUCER {
+        queue_reach(sent)
+    } else {
+        reach(sent, duration_nanos(producer))
+    };
     let mut all = Vec::new();
     for (consumer, link) in links {
         let has_waited = awaits(link.start..link.start.saturating_add(link.nanos), sent);
@@ -221,32 +226,12 @@ pub fn linked_calls(
     }
     let traces = HashSet::from_iter(by_target.keys().map(|(trace_id, _)| *trace_id));
 
-    let mut names = compute.names.clone();
-    let mut aggregates = Aggregates::default();
-    let mut add = |producer: &SpanRow, Delivery { consumer, minute, link }: Delivery<'_>| {
-        let client_nanos = duration_nanos(producer);
-        let client = service_name(&producer.stream.resource);
-        let [client, server] = [client, consumer]
-            .map(escape)
-            .map(|service| if names.admit_service(hashes(service, "").0) { service } else { OVERFLOW });
-        let call = Call {
-            client_nanos: Some(client_nanos),
-            server_nanos: link.nanos,
-            has_failed: link.has_failed || has_failed(&producer.span),
-            // The two traces, and the link, were sampled independently.
-            weight: [weight(&producer.span), 2_u32.saturating_pow(links.level)]
-                .into_iter()
-                .fold(link.weight, u32::saturating_mul),
-        };
-        let minute = if compute.by_minute { minute } else { Minute::default() };
-        for (measure, nanos) in call.measures() {
-            let minutes = aggregates.entry(Connection::Message.key(measure, client, server), context)?;
-            let before = minutes.get(&minute).map_or(0, |known| known.memory_bytes());
-            let distribution = minutes.entry(minute).or_default();
-            distribution.record(nanos, call.weight);
-            context.budget.reserve(distribution.memory_bytes() - before)?;
-        }
-        Ok::<_, QueryError>(())
+    let mut calls = LinkedCalls {
+        context,
+        compute,
+        level: links.level,
+        names: compute.names.clone(),
+        aggregates: Aggregates::default(),
     };
     for time in compute.ranges() {
         let scope = context.scope(&with_parents(&time));
@@ -259,14 +244,69 @@ pub fn linked_calls(
             for producer in &spans(&batch, &BARE_SPANS)? {
                 // The scans of two windows overlap, and each link must count once.
                 let found = by_target.remove(&(producer.span.trace_id, producer.span.span_id));
-                for delivery in deliveries(producer, found.unwrap_or_default()) {
-                    if compute.minutes.contains(&delivery.minute) {
-                        add(producer, delivery)?;
-                    }
-                }
+                calls.add(producer, found.unwrap_or_default())?;
             }
             Ok(Flow::Continue)
         })?;
+        let remaining = by_target.keys().map(|(trace_id, _)| *trace_id).collect();
+        earlier_producers(context, &time, &remaining, &mut |producer| {
+            calls.add(
+                producer,
+                by_target.remove(&(producer.span.trace_id, producer.span.span_id)).unwrap_or_default(),
+            )
+        })?;
     }
-    Ok(aggregates)
+    Ok(calls.aggregates)
+}
+
+/// Counts the calls along links.
+struct LinkedCalls<'a> {
+    context: &'a LeafContext<'a>,
+    compute: &'a ComputeRequest,
+    /// The [`Links::level`].
+    level: u32,
+    names: AdmittedNames,
+    aggregates: Aggregates,
+}
+
+impl LinkedCalls<'_> {
+    fn add(&mut self, producer: &SpanRow, links: Vec<(&str, &Link)>) -> Result<(), QueryError> {
+        for delivery in deliveries(producer, links) {
+            if self.compute.minutes.contains(&delivery.minute) {
+                self.add_delivery(producer, delivery)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_delivery(
+        &mut self,
+        producer: &SpanRow,
+        Delivery { consumer, minute, link }: Delivery<'_>,
+    ) -> Result<(), QueryError> {
+        let client_nanos = duration_nanos(producer);
+        let client = service_name(&producer.stream.resource);
+        let [client, server] = [client, consumer]
+            .map(escape)
+            .map(|service| if self.names.admit_service(hashes(service, "").0) { service } else { OVERFLOW });
+        let call = Call {
+            client_nanos: Some(client_nanos),
+            server_nanos: link.nanos,
+            has_failed: link.has_failed || has_failed(&producer.span),
+            // The two traces, and the link, were sampled independently.
+            weight: [weight(&producer.span), 2_u32.saturating_pow(self.level)]
+                .into_iter()
+                .fold(link.weight, u32::saturating_mul),
+        };
+        let minute = if self.compute.by_minute { minute } else { Minute::default() };
+        for (measure, nanos) in call.measures() {
+            let minutes =
+                self.aggregates.entry(Connection::Message.key(measure, client, server), self.context)?;
+            let before = minutes.get(&minute).map_or(0, |known| known.memory_bytes());
+            let distribution = minutes.entry(minute).or_default();
+            distribution.record(nanos, call.weight);
+            self.context.budget.reserve(distribution.memory_bytes() - before)?;
+        }
+        Ok(())
+    }
 }

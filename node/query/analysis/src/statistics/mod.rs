@@ -6,6 +6,7 @@
 
 mod distribution;
 mod calls;
+mod backlog;
 pub mod compute;
 pub mod links;
 pub mod fingerprints;
@@ -85,6 +86,11 @@ const REACH_DURATION_NANOS_MAX: u64 = 60 * Minute::NANOS;
 fn reach(start_unix_nano: u64, duration_nanos: u64) -> Range<u64> {
     let after = duration_nanos.min(REACH_DURATION_NANOS_MAX) + DELAY_NANOS;
     start_unix_nano.saturating_sub(SKEW_NANOS)..start_unix_nano.saturating_add(after)
+}
+
+/// Returns the times at which a consumer can take the message of a producer span, which may wait in a queue for an hour.
+fn queue_reach(producer_start_unix_nano: u64) -> Range<u64> {
+    reach(producer_start_unix_nano, REACH_DURATION_NANOS_MAX)
 }
 
 /// Returns whether a consumer began to wait before the reach of a producer, and was still waiting when the producer started.

@@ -32,6 +32,12 @@ pub(super) fn model(rows: &[SpanRow]) -> (BTreeMap<String, u64>, CallCounts) {
             Some(parent) => {
                 let reach = parent.span.start_time_unix_nano - 5 * SECOND_NANOS
                     ..parent.span.end_time_unix_nano + 60 * SECOND_NANOS;
+                let is_queued = (parent.span.kind, span.kind) == (4, 5);
+                let reach = if is_queued {
+                    reach.start..parent.span.start_time_unix_nano + 61 * Minute::NANOS
+                } else {
+                    reach
+                };
                 if span.kind == 5 && time < reach.start && reach.start < span.end_time_unix_nano {
                     time = parent.span.start_time_unix_nano;
                 }

@@ -56,7 +56,7 @@ fn random_spans(random: &Random, traces: u64) -> Vec<SpanRow> {
                 0 => random.in_range(TIME),
                 _ => {
                     rows[first + parent as usize - 1].span.start_time_unix_nano - 8 * SECOND_NANOS
-                        + random.in_range(0..100 * SECOND_NANOS)
+                        + random.in_range(0..pick(random, &[100, 100, 400]) * SECOND_NANOS)
                 }
             };
             let span = Span {
@@ -64,7 +64,7 @@ fn random_spans(random: &Random, traces: u64) -> Vec<SpanRow> {
                 span_id: number.to_be_bytes(),
                 parent_span_id: parent.to_be_bytes(),
                 name: pick(random, &["x", "y"]).into(),
-                kind: pick(random, &[0, 1, 2, 2, 3, 5]),
+                kind: pick(random, &[0, 1, 2, 2, 3, 4, 4, 5, 5]),
                 status_code: pick(random, &[0, 0, 1, 2]),
                 start_time_unix_nano,
                 end_time_unix_nano: start_time_unix_nano + pick(random, &[0, 3, 250, 90_000]) * 1_000_000,
