@@ -13,7 +13,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::{Cluster, client};
 use crate::ports::free_ports;
 use crate::process::{PATIENCE, until};
@@ -181,9 +181,6 @@ fn build_info(front: &Front) -> RequestBuilder {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_lifecycle_survives_restarts_without_leaks() {
-    if !has_otelctl() {
-        return;
-    }
     let secrets = Secrets::new();
     let mut cluster = Cluster::prepare();
     for node in cluster.nodes_mut() {

@@ -6,8 +6,9 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
+use crate::process::require_built;
 use crate::send::{Front, Way, logs, metrics, now, spans};
 
 async fn get(front: &Front, path: &str) -> Value {
@@ -57,14 +58,12 @@ async fn scripts_and_otelctl_read_and_analyze_every_signal() {
             assert!(!response.text().await.unwrap().starts_with("no endpoint"), "{method} {path}");
         }
     }
-    if has_otelctl() {
-        front.expect_ctl("similar 1 --limit 2", 0, &["SIMILARITY", "1.000"]);
-        front.expect_ctl("similar ff", 1, &["trace not found"]);
-        front.expect_ctl("errors item", 0, &["10 errors in 1 group", "ERROR cannot (re)load item <_>"]);
-        front.expect_ctl("patterns {service_name=\"shop\"}", 0, &["ERROR cannot (re)load item <_>"]);
-        front.expect_ctl("diagnose", 0, &["9 traces", "10 error logs instead of 0"]);
-        front.expect_ctl("diagnose 1", 0, &["CRITICAL PATH"]);
-    }
+    front.expect_ctl("similar 1 --limit 2", 0, &["SIMILARITY", "1.000"]);
+    front.expect_ctl("similar ff", 1, &["trace not found"]);
+    front.expect_ctl("errors item", 0, &["10 errors in 1 group", "ERROR cannot (re)load item <_>"]);
+    front.expect_ctl("patterns {service_name=\"shop\"}", 0, &["ERROR cannot (re)load item <_>"]);
+    front.expect_ctl("diagnose", 0, &["9 traces", "10 error logs instead of 0"]);
+    front.expect_ctl("diagnose 1", 0, &["CRITICAL PATH"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,11 +85,8 @@ async fn health_counts_writes_queries_and_their_failures() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rust_example_reads_back_all_three_signals() {
-    let example = Path::new(env!("CARGO_BIN_EXE_oteld")).with_file_name("examples/send_and_query");
-    if !example.exists() {
-        assert!(std::env::var_os("CI").is_none(), "the example is missing: cargo test --workspace builds it");
-        return;
-    }
+    let example =
+        require_built(Path::new(env!("CARGO_BIN_EXE_oteld")).with_file_name("examples/send_and_query"));
     let dir = TempDir::new().unwrap();
     let (_process, front) = single_node(&dir.path().join("node"), &[]).await;
     let endpoints = [("OTEL_EXPORTER_OTLP_ENDPOINT", &front.otlp_grpc), ("OTELD_ENDPOINT", &front.query)];

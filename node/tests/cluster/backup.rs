@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};
+use crate::ctl::{flip_bit, segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Front, WAYS, Way, logs, metrics, now, spans};
@@ -22,9 +22,6 @@ async fn store(front: &Front, time: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_stay_incremental_across_moves_and_report_gaps() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let mut cluster = Cluster::start().await;
     let target = dir.path().join("backups").display().to_string();
@@ -74,9 +71,6 @@ async fn backups_stay_incremental_across_moves_and_report_gaps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_missed_a_restore_copies_it_from_its_peers() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let target = dir.path().join("backups").display().to_string();
     let source = Cluster::start().await;
@@ -101,9 +95,6 @@ async fn a_replica_that_missed_a_restore_copies_it_from_its_peers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_backup_before_total_loss_is_kept() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let mut cluster = Cluster::start().await;
     let target = dir.path().join("backups").display().to_string();
@@ -133,9 +124,6 @@ async fn last_backup_before_total_loss_is_kept() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_deduplicates_across_shard_counts() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_old, old) = single_node(&dir.path().join("old"), &["meta.shards=8"]).await;
     let (_new, new) = single_node(&dir.path().join("new"), &["meta.shards=16"]).await;
@@ -168,9 +156,6 @@ async fn restore_deduplicates_across_shard_counts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_selects_rows_and_continues_past_corrupt_files() {
     const DAY: u64 = 86_400;
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_old, old) = single_node(&dir.path().join("old"), &["meta.shards=1"]).await;
     let target = dir.path().join("backups");

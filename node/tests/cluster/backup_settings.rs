@@ -6,7 +6,7 @@ use reqwest::header::AUTHORIZATION;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::{Process, until};
 use crate::send::{Front, logs, now};
@@ -79,9 +79,6 @@ fn manifests(target: &Path) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_cluster_has_the_settings_and_secrets_of_its_source() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let target = dir.path().join("backups");
     let [key, wrong_key] =
@@ -159,9 +156,6 @@ async fn restored_cluster_has_the_settings_and_secrets_of_its_source() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_refuses_to_drop_rows_below_a_configured_floor() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let target = dir.path().join("backups").display().to_string();
     let restore = format!("restore {target}");

@@ -111,11 +111,7 @@ impl Server {
     /// Runs an `otelctl` command that must succeed, and returns its standard error.
     fn ctl(&self, front: &Front, line: &str) -> String {
         let mut command = Command::new("env");
-        command
-            .args(self.env())
-            .arg(otelctl().unwrap())
-            .args(["--endpoint", &front.query])
-            .args(line.split(' '));
+        command.args(self.env()).arg(otelctl()).args(["--endpoint", &front.query]).args(line.split(' '));
         let output = command.output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stderr).unwrap()

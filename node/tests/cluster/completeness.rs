@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Front, Way, logs, metrics, now, spans};
@@ -23,9 +23,6 @@ async fn store_services(front: &Front) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_warning_appears_exactly_when_the_limit_cuts() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("node"), &["query.entries_max=200"]).await;
     store_services(&front).await;
@@ -63,9 +60,6 @@ async fn a_warning_appears_exactly_when_the_limit_cuts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partial_result_fails_and_other_warnings_do_not() {
-    if !has_otelctl() {
-        return;
-    }
     let mut cluster = Cluster::start().await;
     store_services(cluster.front(1)).await;
     cluster.front(1).expect_ctl("query promql quantile(2,load)", 0, &["warning: ", "quantile value"]);
@@ -139,9 +133,6 @@ async fn compatible_apis_return_partial_results_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenant_setting_accepts_partial_results_unless_a_parameter_refuses() {
-    if !has_otelctl() {
-        return;
-    }
     let mut cluster = Cluster::start().await;
     let front = cluster.front(1);
     store_services(front).await;

@@ -9,15 +9,6 @@ use crate::ports::free_ports;
 use crate::process::{Process, otelctl, oteld, until};
 use crate::send::{Export, Front, post};
 
-/// Returns whether `otelctl` is built. It is not if only this package is tested.
-pub(crate) fn has_otelctl() -> bool {
-    assert!(
-        otelctl().is_some() || std::env::var_os("CI").is_none(),
-        "otelctl is missing: cargo test --workspace builds it"
-    );
-    otelctl().is_some()
-}
-
 /// Starts a cluster of one node with all roles in `dir`, and waits until it is ready.
 pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Front) {
     single_node_by(&[], dir, settings).await
@@ -25,6 +16,13 @@ pub(crate) async fn single_node(dir: &Path, settings: &[&str]) -> (Process, Fron
 
 /// Same as [`single_node`], with further arguments for the program `env`, which starts the node.
 pub(crate) async fn single_node_by(env: &[&str], dir: &Path, settings: &[&str]) -> (Process, Front) {
+    let (process, front) = launch_node(env, dir, settings);
+    until_ready(&process, &front).await;
+    (process, front)
+}
+
+/// Same as [`single_node_by`], but does not wait.
+pub(crate) fn launch_node(env: &[&str], dir: &Path, settings: &[&str]) -> (Process, Front) {
     let [query, grpc, http, node] = free_ports();
     let listeners = [("query", query), ("otlp_grpc", grpc), ("otlp_http", http), ("node", node)];
     let mut arguments =
@@ -37,7 +35,10 @@ pub(crate) async fn single_node_by(env: &[&str], dir: &Path, settings: &[&str]) 
     let program = env.iter().copied().chain([binary.to_str().unwrap(), "run"]);
     let arguments = Vec::from_iter(program.chain(arguments.iter().map(String::as_str)));
     let process = Process::start_binary(Path::new("env"), &arguments, &dir.with_extension("log"));
-    let front = Front::at(query, grpc, http);
+    (process, Front::at(query, grpc, http))
+}
+
+pub(crate) async fn until_ready(process: &Process, front: &Front) {
     until("the node is ready", async || {
         let response = front.http.get(format!("{}/readyz", front.query)).send().await;
         response
@@ -45,13 +46,12 @@ pub(crate) async fn single_node_by(env: &[&str], dir: &Path, settings: &[&str]) 
             .map_err(|error| format!("{error}: {}", process.output()).into())
     })
     .await;
-    (process, front)
 }
 
 impl Front {
     /// Runs `otelctl` with a space-separated command line. Returns its exit status and its stdout and stderr.
     pub(crate) fn ctl(&self, line: &str) -> (i32, String) {
-        self.ctl_of(&otelctl().unwrap(), line)
+        self.ctl_of(&otelctl(), line)
     }
 
     fn ctl_of(&self, binary: &Path, line: &str) -> (i32, String) {
@@ -66,7 +66,7 @@ impl Front {
     /// Runs `otelctl`, and asserts its exit status and that it prints each of `expected`.
     #[track_caller]
     pub(crate) fn expect_ctl(&self, line: &str, status: i32, expected: &[&str]) -> String {
-        self.expect_ctl_of(&otelctl().unwrap(), line, status, expected)
+        self.expect_ctl_of(&otelctl(), line, status, expected)
     }
 
     /// Same as [`Front::expect_ctl`], with the `otelctl` at `binary`.

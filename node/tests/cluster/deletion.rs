@@ -7,7 +7,7 @@ use oteld_store::segment::Segment;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, segment_files, single_node};
+use crate::ctl::{segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
@@ -90,9 +90,6 @@ pub(crate) async fn tiered_cluster(bucket: &Path) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let [bucket, target, key] = ["bucket", "backups", "key"].map(|name| dir.path().join(name));
     std::fs::write(&key, "a key that is long enough to be accepted").unwrap();
@@ -178,9 +175,6 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_rule_deletes_only_old_selected_rows() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
     let lines = [(5, "DEBUG old"), (5, "ERROR old"), (1, "DEBUG new")];
@@ -281,9 +275,6 @@ fn newest_backup(front: &Front, target: &Path) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletion_and_its_lift_hold_through_a_chain_of_restores() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let [target, key] = ["backups", "key"].map(|name| dir.path().join(name));
     std::fs::write(&key, "a key that is long enough to be accepted").unwrap();

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use oteld_api::admin::access::{TENANTS_PATH, TenantList};
 use serde_json::json;
 
-use crate::ctl::has_otelctl;
 use crate::harness::Cluster;
 use crate::secure::responds;
 use crate::send::{Front, WAYS, Way, logs, metrics, now, post, spans};
@@ -37,9 +36,6 @@ async fn discards(front: &Front) -> BTreeMap<String, (u64, u64, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn discards_of_all_fronts_are_counted_logged_and_shown() {
-    if !has_otelctl() {
-        return;
-    }
     let mut cluster = Cluster::start().await;
     let [one, two] = [1, 2].map(|number| cluster.front(number).clone());
     one.expect_ctl("tenant set default --active-series 1", 0, &[]);

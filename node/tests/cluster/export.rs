@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, segment_files, single_node};
+use crate::ctl::{segment_files, single_node};
 use crate::deletion::tiered_cluster;
 use crate::process::until;
 use crate::send::{Front, Way, logs, now};
@@ -60,9 +60,6 @@ fn export_all(front: &Front, dir: &Path, options: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_has_every_field_and_survives_an_import() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let [bucket, first, second, tables] =
         ["bucket", "first", "second", "tables"].map(|name| dir.path().join(name));
@@ -93,9 +90,6 @@ async fn export_has_every_field_and_survives_an_import() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_export_resumes_on_other_replicas_and_is_never_partial() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let mut cluster = tiered_cluster(&dir.path().join("bucket")).await;
     let start = now() - 60_000_000_000;

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::{Process, otelctl, until};
 use crate::send::{Front, now};
@@ -38,9 +38,6 @@ fn checkpoints(dir: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn growing_and_rotated_files_are_imported_once() {
-    if !has_otelctl() {
-        return;
-    }
     let cluster = Cluster::start().await;
     let dir = TempDir::new().unwrap();
     let start = now() / SECOND - 3600;
@@ -95,9 +92,6 @@ async fn growing_and_rotated_files_are_imported_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lines_of_open_pipes_are_stored_without_delay() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("node"), &[]).await;
     let fifo = dir.path().join("fifo");
@@ -108,7 +102,7 @@ async fn lines_of_open_pipes_are_stored_without_delay() {
     // The equal lines of the second pipe are no repeats.
     for expected in [2.0, 4.0] {
         let arguments = Vec::from_iter(command.split(' '));
-        let mut import = Process::start_binary(&otelctl().unwrap(), &arguments, &dir.path().join("out"));
+        let mut import = Process::start_binary(&otelctl(), &arguments, &dir.path().join("out"));
         let mut pipe = std::fs::File::options().write(true).open(&fifo).unwrap();
         pipe.write_all(text.as_bytes()).unwrap();
         until("the lines are stored", async || {
@@ -122,9 +116,6 @@ async fn lines_of_open_pipes_are_stored_without_delay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn import_survives_front_and_client_crashes() {
-    if !has_otelctl() {
-        return;
-    }
     let mut cluster = Cluster::start().await;
     let dir = TempDir::new().unwrap();
     let start = now() / SECOND - 3600;
@@ -137,13 +128,8 @@ async fn import_survives_front_and_client_crashes() {
         fifo.display(),
         cluster.front(1).query
     );
-    let spawn = || {
-        Process::start_binary(
-            &otelctl().unwrap(),
-            &Vec::from_iter(command.split(' ')),
-            &dir.path().join("out"),
-        )
-    };
+    let spawn =
+        || Process::start_binary(&otelctl(), &Vec::from_iter(command.split(' ')), &dir.path().join("out"));
     let prints = async |process: &Process, text: &str| {
         until(text, async || process.output().find(text).ok_or_else(|| process.output().into())).await
     };
@@ -169,9 +155,6 @@ async fn import_survives_front_and_client_crashes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_lines_are_reported_and_others_stored() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let time = now() - 3600 * SECOND;
     let settings = ["statistics.interval=0s", "ingest.age_max=100d", "ingest.request_bytes_max=64KiB"];

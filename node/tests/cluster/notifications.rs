@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Front, Way, logs, metrics, now, post};
@@ -163,9 +163,6 @@ async fn delivery_survives_a_receiver_outage_and_crashes_of_fronts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn otelctl_manages_destinations_and_silences_and_lists_the_history() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let audit = dir.path().join("audit.log");
     let (_node, front) =

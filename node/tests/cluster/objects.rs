@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use oteld_api::admin::Verdict;
 use tempfile::TempDir;
 
-use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};
+use crate::ctl::{flip_bit, segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{logs, now};
@@ -61,9 +61,6 @@ fn file_name(path: &Path) -> &str {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn faulty_object_is_reported_repaired_restored_and_forgotten() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let bucket = dir.path().join("bucket");
     let target = dir.path().join("backups").display().to_string();
@@ -113,9 +110,6 @@ fn files_of_tenant(dir: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purged_bucket_and_backups_keep_only_live_tenants() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let bucket = dir.path().join("bucket");
     let target = dir.path().join("backups");
@@ -151,9 +145,6 @@ async fn purged_bucket_and_backups_keep_only_live_tenants() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_restore_replaces_rows_of_corrupt_object() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let bucket = dir.path().join("bucket");
     let target = dir.path().join("backups").display().to_string();

@@ -45,9 +45,15 @@ pub(crate) fn oteld() -> PathBuf {
     directory.map_or_else(|| built.to_owned(), |directory| Path::new(&directory).join("oteld"))
 }
 
-/// Returns the path of `otelctl`, or `None` if it is not built, as when only this package is tested.
-pub(crate) fn otelctl() -> Option<PathBuf> {
-    Some(oteld().with_file_name("otelctl")).filter(|path| path.exists())
+/// Returns the path of `otelctl`.
+pub(crate) fn otelctl() -> PathBuf {
+    require_built(oteld().with_file_name("otelctl"))
+}
+
+/// Asserts that a program exists that Cargo does not build for the tests of this package alone.
+pub(crate) fn require_built(program: PathBuf) -> PathBuf {
+    assert!(program.exists(), "{} is missing; `cargo binaries` builds it", program.display());
+    program
 }
 
 /// A running process; killed when it is dropped.

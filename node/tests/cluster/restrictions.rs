@@ -3,7 +3,7 @@
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::process::until;
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
 
@@ -124,9 +124,6 @@ fn call(trace: u128, parent: &str, child: &str) -> [Export; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn supported_restrictions_reduce_the_result() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let (_process, front) = single_node(&dir.path().join("node"), &["statistics.interval=0s"]).await;
     for (trace, service) in [(1, "a"), (2, "b")] {

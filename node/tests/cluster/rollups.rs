@@ -5,7 +5,7 @@ use oteld_query::promql::rollup::Day;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Front, Way, metrics, now};
@@ -95,24 +95,22 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     let unaligned = value(cluster.front(1), "sum(avg_over_time(load[1h]))", end - 2 * MINUTE, "auto").await;
     assert_eq!(unaligned.map(|(value, _)| value), Ok(json!("3")));
 
-    if has_otelctl() {
-        let front = cluster.front(1);
-        let dir = TempDir::new().unwrap();
-        front.expect_ctl("rollups", 0, &["RESOLUTION", "90d"]);
-        front.expect_ctl("retention list", 0, &["rollups-5m"]);
-        front.expect_ctl("retention set rollups-5m off", 1, &["--yes"]);
-        front.expect_ctl("retention set rollups-5m off --yes", 0, &["disabled"]);
-        let backup = dir.path().join("backup").display().to_string();
-        front.expect_ctl(&format!("backup {backup}"), 0, &[]);
-        let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
-        restored.expect_ctl("retention set metrics 30d --yes --now", 0, &[]);
-        restored.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
-        assert_eq!(value(&restored, sum, end, "auto").await, exact);
-        restored.expect_ctl("retention set metrics 2d --yes --now", 0, &[]);
-        until("an unaligned query is approximate", async || {
-            let found = value(&restored, "sum(avg_over_time(load[1h]))", end - 20 * MINUTE, "auto").await?;
-            if found == (json!("3"), true) { Ok(()) } else { Err(format!("{found:?}").into()) }
-        })
-        .await;
-    }
+    let front = cluster.front(1);
+    let dir = TempDir::new().unwrap();
+    front.expect_ctl("rollups", 0, &["RESOLUTION", "90d"]);
+    front.expect_ctl("retention list", 0, &["rollups-5m"]);
+    front.expect_ctl("retention set rollups-5m off", 1, &["--yes"]);
+    front.expect_ctl("retention set rollups-5m off --yes", 0, &["disabled"]);
+    let backup = dir.path().join("backup").display().to_string();
+    front.expect_ctl(&format!("backup {backup}"), 0, &[]);
+    let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
+    restored.expect_ctl("retention set metrics 30d --yes --now", 0, &[]);
+    restored.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
+    assert_eq!(value(&restored, sum, end, "auto").await, exact);
+    restored.expect_ctl("retention set metrics 2d --yes --now", 0, &[]);
+    until("an unaligned query is approximate", async || {
+        let found = value(&restored, "sum(avg_over_time(load[1h]))", end - 20 * MINUTE, "auto").await?;
+        if found == (json!("3"), true) { Ok(()) } else { Err(format!("{found:?}").into()) }
+    })
+    .await;
 }

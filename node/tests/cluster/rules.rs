@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Front, Way, logs, metrics, now};
@@ -98,9 +98,6 @@ async fn alerts_survive_failover_quorum_loss_and_front_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn otelctl_checks_loads_lists_and_deletes_rules() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("node"), &[]).await;
     let invalid = RULES.replace("for: 2s", "for: soon");

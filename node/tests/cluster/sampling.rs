@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Export, Front, Way, now, spans};
@@ -243,29 +243,19 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     cluster.storage[0].start();
     cluster.equal_replicas().await;
 
-    if has_otelctl() {
-        let front = cluster.front(1);
-        let dir = TempDir::new().unwrap();
-        front.expect_ctl("sampling tail 0.5 --service shop", 1, &["--yes"]);
-        front.expect_ctl(
-            "sampling tail 0.5 --service shop --yes",
-            0,
-            &["updated", "tail sampling will delete"],
-        );
-        front.expect_ctl(
-            "sampling",
-            0,
-            &["shop", "slower than 3000 ms", &format!("({dropped_spans} spans)")],
-        );
-        front.expect_ctl("sampling off tail --service cart", 1, &["no such rule"]);
-        front.expect_ctl("sampling off tail", 0, &["updated"]);
-        let backup = dir.path().join("backup").display().to_string();
-        front.expect_ctl(&format!("backup {backup}"), 0, &[]);
-        let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
-        for target in [&restored, front] {
-            target.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
-            assert_eq!(target.trace_sizes().await.unwrap(), kept);
-        }
+    let front = cluster.front(1);
+    let dir = TempDir::new().unwrap();
+    front.expect_ctl("sampling tail 0.5 --service shop", 1, &["--yes"]);
+    front.expect_ctl("sampling tail 0.5 --service shop --yes", 0, &["updated", "tail sampling will delete"]);
+    front.expect_ctl("sampling", 0, &["shop", "slower than 3000 ms", &format!("({dropped_spans} spans)")]);
+    front.expect_ctl("sampling off tail --service cart", 1, &["no such rule"]);
+    front.expect_ctl("sampling off tail", 0, &["updated"]);
+    let backup = dir.path().join("backup").display().to_string();
+    front.expect_ctl(&format!("backup {backup}"), 0, &[]);
+    let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
+    for target in [&restored, front] {
+        target.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
+        assert_eq!(target.trace_sizes().await.unwrap(), kept);
     }
 }
 

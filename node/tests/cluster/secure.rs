@@ -22,7 +22,7 @@ impl Secrets {
 
     /// Runs `otelctl cert`, and returns whether it succeeded.
     pub(crate) fn cert(&self, line: &str) -> bool {
-        let mut command = Command::new(otelctl().unwrap());
+        let mut command = Command::new(otelctl());
         command
             .arg("cert")
             .args(line.split(' '))

@@ -4,7 +4,7 @@ use prost::Message;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Front, now, post};
@@ -127,13 +127,11 @@ async fn doctor_names_each_faulty_service_through_any_front() {
     let other = front.http.get(format!("{}/api/v1/doctor", front.query)).header("x-scope-orgid", "bank");
     let other: Value = other.send().await.unwrap().json().await.unwrap();
     assert_eq!((&other["services"], &other["findings"]), (&json!(0), &json!([])));
-    if has_otelctl() {
-        front.expect_ctl("doctor", 0, &["8 problems in 11 services", "colliding writers (go, "]);
-        front.expect_ctl("doctor chatty --check", 4, &["1 problem in 1 service", "remedy:  Raise"]);
-        front.expect_ctl("doctor healthy --check", 0, &["0 problems in 1 service"]);
-        front.expect_ctl("doctor absent --check", 4, &["No telemetry"]);
-        front.expect_ctl("doctor --start 2h --end 1h", 0, &["No telemetry"]);
-    }
+    front.expect_ctl("doctor", 0, &["8 problems in 11 services", "colliding writers (go, "]);
+    front.expect_ctl("doctor chatty --check", 4, &["1 problem in 1 service", "remedy:  Raise"]);
+    front.expect_ctl("doctor healthy --check", 0, &["0 problems in 1 service"]);
+    front.expect_ctl("doctor absent --check", 4, &["No telemetry"]);
+    front.expect_ctl("doctor --start 2h --end 1h", 0, &["No telemetry"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{flip_bit, has_otelctl, segment_files, single_node};
+use crate::ctl::{flip_bit, segment_files, single_node};
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
@@ -127,10 +127,8 @@ async fn statistics_stay_exact_and_outlive_their_rows() {
     })
     .await;
     until_stored(front, &expected).await;
-    if has_otelctl() {
-        front.expect_ctl("services --start 12h", 0, &["REQUESTS", "3 (100.0 %)"]);
-        front.expect_ctl("services db --start 12h", 0, &["span 2", "error logs: 1", "CLIENT"]);
-    }
+    front.expect_ctl("services --start 12h", 0, &["REQUESTS", "3 (100.0 %)"]);
+    front.expect_ctl("services db --start 12h", 0, &["span 2", "error logs: 1", "CLIENT"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -344,9 +342,6 @@ async fn ids_in_span_names_limit_only_their_own_service() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_lost_in_a_restore_are_reported_and_stored_again() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let settings = ["statistics.interval=1s", "meta.shards=4"];
     let (_old, old) = single_node(&dir.path().join("old"), &settings).await;
@@ -374,9 +369,6 @@ async fn statistics_lost_in_a_restore_are_reported_and_stored_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_follow_deletions_and_lifts() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("node"), &["statistics.interval=2s"]).await;
     let start = now() - 8 * HOUR;
@@ -446,9 +438,6 @@ async fn late_callee_replaces_the_edge_to_its_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_and_import_change_no_count() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let settings = ["statistics.interval=1s"];
     let (_node, original) = single_node(&dir.path().join("original"), &settings).await;

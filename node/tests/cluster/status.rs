@@ -11,20 +11,19 @@ use crate::harness::Cluster;
 use crate::ports::free_ports;
 use crate::process::{Process, otelctl, until};
 
-fn cluster_status(endpoint: &str) -> Option<Output> {
-    let mut command = Command::new(otelctl()?);
-    Some(command.args(["--endpoint", endpoint, "cluster", "status"]).output().unwrap())
+fn cluster_status(endpoint: &str) -> Output {
+    Command::new(otelctl()).args(["--endpoint", endpoint, "cluster", "status"]).output().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_tracks_degradation_outage_and_recovery() {
     let mut cluster = Cluster::start().await;
     let endpoint = cluster.front(1).query.clone();
-    // The exit status of otelctl reflects cluster health. If it is not built, only the admin API is checked.
+    // The exit status of otelctl reflects cluster health.
     // A node that returns with a higher Raft term forces another election, so a verdict can change again.
     let expect = async |word: &str, code: i32| {
         until(&format!("otelctl prints {word}"), async || {
-            let Some(output) = cluster_status(&endpoint) else { return Ok(()) };
+            let output = cluster_status(&endpoint);
             let text = String::from_utf8_lossy(&output.stdout);
             if !text.starts_with(word) {
                 return Err(format!("{text}{}", String::from_utf8_lossy(&output.stderr)).into());

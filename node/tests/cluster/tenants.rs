@@ -2,7 +2,6 @@
 
 use serde_json::json;
 
-use crate::ctl::has_otelctl;
 use crate::harness::Cluster;
 use crate::process::until;
 use crate::secure::responds;
@@ -22,9 +21,6 @@ async fn change(cluster: &Cluster, line: &str, in_policy: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limits_are_per_tenant_and_lose_no_data() {
-    if !has_otelctl() {
-        return;
-    }
     let cluster = Cluster::start().await;
     let time = now() - 1_000_000_000;
     let [one, other] = [1, 2].map(|number| cluster.front(number));
@@ -79,9 +75,6 @@ async fn limits_are_per_tenant_and_lose_no_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redacted_values_reach_no_disk() {
-    if !has_otelctl() {
-        return;
-    }
     let cluster = Cluster::start().await;
     let time = (now() - 1_000_000_000).to_string();
     change(&cluster, "redact drop --all-tenants *.password", "password").await;

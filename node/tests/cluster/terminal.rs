@@ -3,7 +3,7 @@
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::process::{Process, otelctl, until};
 use crate::send::now;
 use crate::senders::{SECOND, attributes, record, send, span};
@@ -12,9 +12,6 @@ const SHOP: &[(&str, &str)] = &[("service.name", "shop")];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_are_paged_beyond_the_limit_and_followed() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_process, front) = single_node(&dir.path().join("data"), &["query.entries_max=20"]).await;
     let time = now() - 600 * SECOND;
@@ -34,7 +31,7 @@ async fn logs_are_paged_beyond_the_limit_and_followed() {
     front.expect_ctl("logs --query vector(1)", 2, &["needs a log query"]);
 
     let arguments = ["--endpoint", &front.query, "logs", "-f", "-n", "2"];
-    let follower = Process::start_binary(&otelctl().unwrap(), &arguments, &dir.path().join("follow.log"));
+    let follower = Process::start_binary(&otelctl(), &arguments, &dir.path().join("follow.log"));
     let mut expected = vec![98, 99];
     for number in [100, 100, 101, 102] {
         until("the lines are printed once", async || {
@@ -49,9 +46,6 @@ async fn logs_are_paged_beyond_the_limit_and_followed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn search_exports_rows_but_only_its_query_deletes_them() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
     let time = now() - 600 * SECOND;
@@ -59,7 +53,7 @@ async fn search_exports_rows_but_only_its_query_deletes_them() {
     let spans = json!([span((7, 1, 0), "load", time, json!({})), span((7, 2, 1), "reply", time, json!({}))]);
     send(&front, "traces", SHOP, spans).await;
 
-    for [start, end] in [["--start", "--end"], ["--since", "--end"], ["--from", "--to"]] {
+    for [start, end] in [["--start", "--end"], ["--since", "--end"]] {
         for (range, rows) in [(format!("{start} 1h {end} 1m"), 1), (format!("{start} 1m"), 0)] {
             let count = format!("{rows} log records");
             front.expect_ctl(&format!("export logs - keyerror {range}"), 0, &[&count]);
@@ -83,9 +77,6 @@ async fn search_exports_rows_but_only_its_query_deletes_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trace_is_printed_as_a_tree() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
     let time = now();

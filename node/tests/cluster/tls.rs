@@ -3,16 +3,13 @@
 use oteld_api::admin::Verdict;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::harness::{Cluster, client};
 use crate::load::Load;
 use crate::secure::{Secrets, responds};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restarts_enable_mutual_tls_under_load() {
-    if !has_otelctl() {
-        return;
-    }
     let secrets = Secrets::new();
     let mut cluster = Cluster::start().await;
     let load = Load::start(&[cluster.front(1), cluster.front(2)]);
@@ -51,9 +48,6 @@ async fn rolling_restarts_enable_mutual_tls_under_load() {
 
 #[tokio::test]
 async fn certificates_are_reloaded_unless_they_are_unusable() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let old = Secrets::new();
     let new = Secrets::new();

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, segment_files, single_node};
+use crate::ctl::{segment_files, single_node};
 use crate::deletion::tiered_cluster;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Front, Way, logs, metrics, now};
@@ -36,9 +36,6 @@ async fn until_days_remain(front: &Front, days: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn usage_matches_the_files_and_raising_a_limit_saves_the_data() {
-    if !has_otelctl() {
-        return;
-    }
     let bucket = TempDir::new().unwrap();
     let cluster = tiered_cluster(bucket.path()).await;
     let front = cluster.front(1);
@@ -102,9 +99,6 @@ async fn usage_matches_the_files_and_raising_a_limit_saves_the_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn size_limit_deletes_the_oldest_data_after_its_notice() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let settings =
         ["statistics.interval=0s", "storage.full_compaction_after=1s", "storage.size_limit_notice=2s"];

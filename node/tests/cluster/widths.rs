@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, single_node};
+use crate::ctl::single_node;
 use crate::process::until;
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
 use crate::senders::SECOND;
@@ -49,9 +49,6 @@ fn shards_with_rows(front: &Front) -> BTreeSet<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_are_found_after_a_restore_into_any_width() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let settings = ["meta.shards=16", "meta.tenant_width=2", "statistics.interval=0s"];
     let (_node, source) = single_node(&dir.path().join("source"), &settings).await;
@@ -78,9 +75,6 @@ async fn rows_are_found_after_a_restore_into_any_width() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_width_applies_to_future_rows_and_keeps_the_earlier_ones() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let (node, front) = single_node(dir.path(), &["meta.shards=8"]).await;
     front.expect_ctl("shards width --default 2 shop=all", 0, &["8 to 15", "2, shop=all"]);

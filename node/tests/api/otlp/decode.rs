@@ -1,5 +1,6 @@
 //! Differential tests of the protobuf decoder against prost, on valid and invalid input.
 
+use opentelemetry_proto::tonic::trace::v1::Span;
 use oteld_columnar::batch::{PartRows, SeriesCache};
 use oteld_columnar::model::{AnyValue, Rows, Shard, Signal, Tenant};
 use oteld_ingest::admit::{Admission, AdmitError, AdmitOptions};
@@ -53,10 +54,6 @@ fn assert_same(signal: Signal, message: &[u8]) {
 /// output, because NaN is not equal to itself.
 fn assert_same_after(signal: Signal, earlier: &[u8], message: &[u8]) {
     let oracle = oracle::decode(signal, message);
-    if signal == Signal::Traces && has_span_type(message) {
-        // Prost skips that field. `cluster/export.rs` tests it.
-        return;
-    }
     let cached = (signal == Signal::Metrics).then(|| decode_cached(earlier, message));
     for ours in [decode(signal, message)].into_iter().chain(cached) {
         match (ours, &oracle) {
@@ -85,24 +82,19 @@ fn assert_same_after(signal: Signal, earlier: &[u8], message: &[u8]) {
     }
 }
 
-/// Returns whether a mutation has given a span of a request the field 17.
-fn has_span_type(message: &[u8]) -> bool {
-    fn contains(mut message: &[u8], path: &[u32]) -> Result<bool, prost::DecodeError> {
-        while !message.is_empty() {
-            let (number, wire) = encoding::decode_key(&mut message)?;
-            let mut inner = Vec::new();
-            if number != path[0] {
-                encoding::skip_field(wire, number, &mut message, Default::default())?;
-            } else if path.len() == 1 || {
-                encoding::bytes::merge(wire, &mut inner, &mut message, Default::default())?;
-                contains(&inner, &path[1..])?
-            } {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+#[test]
+fn span_type_becomes_the_last_attribute() {
+    let ids = Span { trace_id: vec![1; 16], span_id: vec![2; 8], start_time_unix_nano: 1, ..Span::default() };
+    let mut message = ids.encode_to_vec();
+    encoding::string::encode(17, &"http.server".to_owned(), &mut message);
+    // The span is within a scope, a resource and the request.
+    for number in [2, 2, 1] {
+        let inner = std::mem::take(&mut message);
+        encoding::bytes::encode(number, &inner, &mut message);
     }
-    contains(message, &[1, 2, 2, 17]).unwrap_or(false)
+    let (rows, _) = oracle::decode(Signal::Traces, &message).unwrap();
+    assert!(format!("{rows:?}").contains("http.server"));
+    assert_same(Signal::Traces, &message);
 }
 
 fn without_empty_bodies(mut rows: Rows) -> Rows {

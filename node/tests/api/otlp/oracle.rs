@@ -42,7 +42,7 @@ pub(crate) fn decode(signal: Signal, message: &[u8]) -> Result<(Rows, u64), pros
     let rows = match signal {
         Signal::Metrics => metric_rows(ExportMetricsServiceRequest::decode(message)?, &mut rejected),
         Signal::Logs => log_rows(ExportLogsServiceRequest::decode(message)?),
-        Signal::Traces => span_rows(ExportTraceServiceRequest::decode(message)?, &mut rejected),
+        Signal::Traces => span_rows(with_span_types(message)?, &mut rejected),
     };
     Ok((rows, rejected))
 }
@@ -165,6 +165,50 @@ fn log_record(record: ProtoLog) -> LogRecord {
         span_id: id(&record.span_id).unwrap_or_default(),
         arrival_unix_nano: 0,
     }
+}
+
+/// The types of the spans of a request, which the generated messages lack.
+#[derive(Message)]
+struct RequestTypes {
+    #[prost(message, repeated, tag = "1")]
+    resources: Vec<ResourceTypes>,
+}
+
+#[derive(Message)]
+struct ResourceTypes {
+    #[prost(message, repeated, tag = "2")]
+    scopes: Vec<ScopeTypes>,
+}
+
+#[derive(Message)]
+struct ScopeTypes {
+    #[prost(message, repeated, tag = "2")]
+    spans: Vec<SpanType>,
+}
+
+#[derive(Message)]
+struct SpanType {
+    #[prost(string, tag = "17")]
+    name: String,
+}
+
+/// Decodes a request, and appends the type of each span to its attributes.
+fn with_span_types(message: &[u8]) -> Result<ExportTraceServiceRequest, prost::DecodeError> {
+    let mut request = ExportTraceServiceRequest::decode(message)?;
+    let resources = RequestTypes::decode(message)?.resources;
+    let types = resources.into_iter().flat_map(|resource| resource.scopes).flat_map(|scope| scope.spans);
+    let scopes = request.resource_spans.iter_mut().flat_map(|resource| &mut resource.scope_spans);
+    for (span, SpanType { name }) in scopes.flat_map(|scope| &mut scope.spans).zip(types) {
+        if !name.is_empty() {
+            let value = Some(common::AnyValue { value: Some(Value::StringValue(name)) });
+            span.attributes.push(common::KeyValue {
+                key: "otel.span.type".to_owned(),
+                value,
+                ..Default::default()
+            });
+        }
+    }
+    Ok(request)
 }
 
 fn span_rows(request: ExportTraceServiceRequest, rejected: &mut u64) -> Rows {

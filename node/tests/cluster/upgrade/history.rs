@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{BETWEEN, Version, install, named, older, restart};
-use crate::ctl::{has_otelctl, segment_files, single_node};
+use crate::ctl::{segment_files, single_node};
 use crate::harness::{Cluster, client};
 use crate::load::Load;
 use crate::process::{PATIENCE, until, until_within};
@@ -250,9 +250,6 @@ async fn erase_promptly(cluster: &mut Cluster, load: &Load) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; .ci/slow-tests runs it"]
 async fn rolling_upgrade_keeps_the_history_of_the_old_version() {
-    if !has_otelctl() {
-        return;
-    }
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     let mut cluster = start_old_cluster(dir).await;
