@@ -43,13 +43,9 @@ pub struct FaultsFile {
     /// Connection redirects: maps an advertised `host:port` to the address to dial instead.
     #[serde(default)]
     pub dial: BTreeMap<String, String>,
-    /// Delay added to each request to the object store. Omitted if 0, because version 0.1.0 rejects it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    /// Delay added to each request to the object store.
+    #[serde(default)]
     pub object_store_latency_ms: u64,
-}
-
-fn is_zero(value: &u64) -> bool {
-    *value == 0
 }
 
 /// A fault injection command, sent to the control socket as one line of JSON.

@@ -107,8 +107,7 @@ pub enum Priority {
     /// For writes, and for the work that they depend on.
     #[default]
     Normal,
-    /// Yields the CPU to writes. In a request to another node it is `Normal`, which version 0.1.0 knows.
-    #[serde(rename(serialize = "Normal"))]
+    /// Yields the CPU to writes.
     Query,
     /// For a scan that may be long. It starts as [`Priority::Query`], and after 200 ms also yields to short queries.
     #[serde(skip)]

@@ -17,7 +17,7 @@ use oteld_api::usage::{
 use oteld_cluster::command::{Applied, Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use oteld_cluster::retention::size_floor;
-use oteld_cluster::state::{ClusterState, Feature, Limits, SizeExpiry};
+use oteld_cluster::state::{ClusterState, Limits, SizeExpiry};
 use oteld_columnar::model::Window;
 use oteld_query::usage::{TenantSizesRequest, WindowSizes, WindowSizesRequest};
 use oteld_query::{QueryError, QueryErrorKind};
@@ -102,11 +102,6 @@ async fn change_limit(
         limits.gatherer.await_cluster_time().await;
     }
     let state = limits.gatherer.latest_state().await?;
-    if bytes_max.is_some() && !state.supports(Feature::DeletionPlans) {
-        return Err(AdminError::Conflict(
-            "cannot set a size limit while nodes run version 0.1.0; upgrade all nodes first".to_owned(),
-        ));
-    }
     let mut effect = SizeLimitEffect::default();
     let mut expiry = None;
     // A limit can be removed while shards are unavailable.
@@ -276,8 +271,7 @@ impl PeriodicJob for SizeLimits {
     }
 
     fn is_in_use(&self) -> bool {
-        let state = self.gatherer.meta.state();
-        state.supports(Feature::DeletionPlans) && limited_tenants(&state).next().is_some()
+        limited_tenants(&self.gatherer.meta.state()).next().is_some()
     }
 
     fn failures(&self) -> &AtomicU64 {

@@ -121,7 +121,7 @@ def drilldown_metrics(period):
         CLICKHOUSE: q.sql(sql, q.row_samples),
     }
     yield Query("Drilldown duration histogram", histogram, peers, {VICTORIA_TRACES: None})
-    # Grafana's Traces Drilldown requests one step for a comparison. It is an estimate, except in version 0.1.0.
+    # Grafana's Traces Drilldown requests one step for a comparison. It is an estimate.
     traceql = f"{{{FILTERS['service'].traceql}}} | compare({{{ERRORS.traceql}}})"
     request = spans.tempo_metric(period, traceql, period.seconds, digest=has_series)
     yield Query("compare() of one service's errors", request, {})

@@ -2,7 +2,9 @@
 //!
 //! Each node registers the highest level that its binary supports. Once all nodes support a higher level, the meta
 //! leader raises the cluster's. Before that, no node uses a new [`Feature`], so any node can be rolled back. After it,
-//! the previous release is rejected.
+//! the previous release is rejected. A cluster of an even earlier release is not served until all its nodes are upgraded.
+
+use thiserror::Error;
 
 use super::ClusterState;
 use crate::command::{Applied, Command, Rejected};
@@ -10,55 +12,41 @@ use crate::command::{Applied, Command, Rejected};
 /// Highest feature level that this binary supports, and the level of a new cluster. Rises at most once per release.
 pub const FEATURE_LEVEL: u32 = 3;
 
+/// The feature level of the previous release. Nodes use everything up to this level without asking.
+pub const FEATURE_LEVEL_MIN: u32 = 2;
+
+/// The cluster's feature level is below [`FEATURE_LEVEL_MIN`], so other nodes may not understand this one.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error(
+    "a release was skipped: the cluster is at feature level {level}, and this version serves no data below level \
+     {FEATURE_LEVEL_MIN}; stop all nodes and start them with this version, which loses no data (waiting for {waits_for})"
+)]
+pub struct SkippedRelease {
+    level: u32,
+    /// The nodes that hold the level back, or the leader that has yet to raise it.
+    waits_for: String,
+}
+
 /// A format, command or RPC that the previous release would reject or misread. Check [`ClusterState::supports`] before
 /// using one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Enables the leaf requests that plan a deletion, tombstones with future times, lifts, and the announcements of size
-    /// limits.
-    DeletionPlans,
     /// Enables the notices of periods, retention rules and tail sampling, and the deletions that need all names of a histogram. The
     /// previous release would delete at once, and by any name.
     RetentionNotices,
-    /// Enables the field `partial_response` of a tenant's policy.
-    PartialResponseSetting,
-    /// Enables the zeros of idle counters in the service statistics, and the leaf request that finds them.
-    StatisticsZeros,
     /// Enables the revisions of the service statistics, which the previous release would take for HA replicas.
     StatisticsRevisions,
     /// Enables the tombstones of copied text, and the leaf requests that find it.
     ErasedCopies,
-    /// Enables the stored statistics of internal root spans, which the previous release would miss when it verifies them.
-    InternalRootStatistics,
-    /// Enables the leaf requests that join exception records to their spans, and TraceQL's `any()`.
-    ExceptionRecords,
     /// Enables LogQL's `any()` in the translations of searches.
     LogArrayElements,
-    /// Enables segments of version 2.
-    SegmentVersion2,
-    /// Enables the leaf request for the changes since an earlier read, and thus the result cache.
-    ChangeLogs,
-    /// Enables the estimates of TraceQL metrics, whose bounds need further fields in the leaves' replies.
-    Estimates,
-    /// Enables the destinations of alerts, and silences.
-    Notifications,
-    /// Enables the service of a board, and the widths, legends, colours and numbers of its panels.
-    BoardOptions,
-    /// Enables the limits on the rule files of the console, which the previous release would not apply to a command.
-    ConsoleRuleLimits,
-    /// Enables the selectors of tokens, and the restriction of leaf requests, which the previous release would ignore.
-    Restrictions,
-    /// Enables the queries, tokens and rule groups with several tenants. The previous release would omit the tenant label.
-    MultiTenantQueries,
-    /// Enables the widths of a layout. The previous release would route rows to all of its shards.
-    TenantWidths,
-    /// Enables the removal of expired tokens, which the previous release would keep in its copy of the metadata.
-    TokenCleanup,
     /// Enables the identities of log records and deltas that hold in any batch. A front of the previous release would give
     /// a retry other identities.
     ContentIdentity,
     /// Enables the entity references of resources, which the previous release would drop in a flush.
     EntityRefs,
+    /// Enables the rule groups with several tenants.
+    MultiTenantQueries,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -68,27 +56,13 @@ impl Feature {
     /// Returns the feature level that enables this feature.
     pub fn level(self) -> u32 {
         match self {
-            Feature::DeletionPlans
-            | Feature::PartialResponseSetting
-            | Feature::StatisticsZeros
-            | Feature::InternalRootStatistics
-            | Feature::ExceptionRecords
-            | Feature::SegmentVersion2
-            | Feature::ChangeLogs
-            | Feature::Estimates
-            | Feature::Notifications
-            | Feature::BoardOptions
-            | Feature::ConsoleRuleLimits
-            | Feature::Restrictions
-            | Feature::MultiTenantQueries
-            | Feature::TenantWidths
-            | Feature::TokenCleanup => 2,
             Feature::RetentionNotices
             | Feature::StatisticsRevisions
             | Feature::ErasedCopies
             | Feature::LogArrayElements
             | Feature::ContentIdentity
             | Feature::EntityRefs => 3,
+            Feature::MultiTenantQueries => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -100,12 +74,40 @@ impl ClusterState {
         self.feature_level >= feature.level()
     }
 
+    /// Checks that this binary may read and write rows in the cluster. Until then, it runs only Raft and the admin API.
+    ///
+    /// # Errors
+    /// If the cluster was last upgraded to a release before the previous one.
+    pub fn check_release(&self) -> Result<(), SkippedRelease> {
+        // A cluster that has not formed yet has level 0.
+        if !(1..FEATURE_LEVEL_MIN).contains(&self.feature_level) {
+            return Ok(());
+        }
+        let outdated = self.current_nodes().filter(|(_, node)| node.feature_level < FEATURE_LEVEL_MIN);
+        let names = Vec::from_iter(outdated.map(|(_, node)| node.name.as_str()));
+        let waits_for = if names.is_empty() { "the meta leader".to_owned() } else { names.join(", ") };
+        Err(SkippedRelease { level: self.feature_level, waits_for })
+    }
+
+    /// Returns whether commands apply by the rules of version 0.1.0, so that a Raft log from that version replays alike.
+    pub(super) fn has_first_rules(&self) -> bool {
+        self.feature_level < 2
+    }
+
     /// Rejects a command that needs an unsupported feature. Must run before the command enters the Raft log, because
     /// a member of the previous release could not decode the entry.
     pub(crate) fn check_features(&self, command: &Command) -> Result<(), Rejected> {
         let feature = match command {
             Command::Each { commands } => {
                 return commands.iter().try_for_each(|each| self.check_features(each));
+            }
+            // Nodes must be able to register their new level, and the operator to remove those that never will.
+            Command::RegisterNode { .. } | Command::SetNodeState { .. } => return Ok(()),
+            _ if self.check_release().is_err() => {
+                return Err(Rejected::FeatureDisabled {
+                    required: FEATURE_LEVEL_MIN,
+                    level: self.feature_level,
+                });
             }
             Command::ChangePeriod { .. } | Command::SetSampling { tail_due_unix_nano: Some(_), .. } => {
                 Feature::RetentionNotices
@@ -115,30 +117,6 @@ impl ClusterState {
             {
                 Feature::RetentionNotices
             }
-            Command::AddTombstone { deletion, .. } if !deletion.future_unix_nano.is_empty() => {
-                Feature::DeletionPlans
-            }
-            Command::BeginLift { .. }
-            | Command::CompleteLift { .. }
-            | Command::RestoreLiftedTombstone { .. }
-            | Command::AnnounceSizeExpiry { .. } => Feature::DeletionPlans,
-            Command::SetTenantPolicy { expect, policy, .. }
-                if expect.partial_response.is_some() || policy.partial_response.is_some() =>
-            {
-                Feature::PartialResponseSetting
-            }
-            Command::AddToken { token, .. } | Command::RestoreToken { token, .. }
-                if !token.grant.selectors.is_empty() =>
-            {
-                Feature::Restrictions
-            }
-            Command::AddToken { token, .. } | Command::RestoreToken { token, .. }
-                if token.grant.tenants().is_some_and(|tenants| tenants.count() > 1) =>
-            {
-                Feature::MultiTenantQueries
-            }
-            Command::ChangeShardCount { widths, .. } if !widths.is_unset() => Feature::TenantWidths,
-            Command::SetAlertingItem { .. } => Feature::Notifications,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };
@@ -169,11 +147,10 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
-    use oteld_types::policy::{HashKey, TenantPolicy};
     use oteld_types::{ClusterId, MetaId, NodeId};
 
     use super::*;
-    use crate::state::{Roles, Settings};
+    use crate::state::{NodeState, Roles, Settings};
 
     const NEXT: u32 = FEATURE_LEVEL + 1;
 
@@ -211,16 +188,29 @@ mod tests {
     }
 
     #[test]
-    fn only_policies_with_partial_response_need_level_2() {
-        let set = |partial_response| Command::SetTenantPolicy {
-            tenant: None,
-            expect: Box::default(),
-            policy: Box::new(TenantPolicy { partial_response, ..TenantPolicy::default() }),
-            hash_key: HashKey([1; 16]),
+    fn skipped_release_allows_only_changes_of_nodes_until_all_are_upgraded() {
+        let old = FEATURE_LEVEL_MIN - 1;
+        let mut state = cluster(old);
+        for name in ["a", "b", "c"] {
+            register(&mut state, name, old).unwrap();
+        }
+        register(&mut state, "b", FEATURE_LEVEL).unwrap();
+        assert_eq!(state.check_release(), Err(SkippedRelease { level: old, waits_for: "a, c".to_owned() }));
+        let change = Command::EndRetentionRule { id: 1 };
+        let disabled = Rejected::FeatureDisabled { required: FEATURE_LEVEL_MIN, level: old };
+        assert_eq!(state.check_features(&change), Err(disabled));
+
+        let removal = Command::SetNodeState {
+            node: NodeId(1),
+            expect: state.nodes[&NodeId(1)].state,
+            to: NodeState::Removed,
         };
-        cluster(1).check_features(&set(None)).unwrap();
-        cluster(1).check_features(&set(Some(false))).unwrap_err();
-        cluster(2).check_features(&set(Some(true))).unwrap();
+        state.check_features(&removal).unwrap();
+        state.dispatch(removal).unwrap();
+        register(&mut state, "c", FEATURE_LEVEL_MIN).unwrap();
+        state.raise_feature_level(state.common_feature_level()).unwrap();
+        state.check_release().unwrap();
+        state.check_features(&change).unwrap();
     }
 
     #[test]

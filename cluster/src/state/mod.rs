@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::{Applied, Command, Rejected};
 
 pub use alerting::{AlertingItem, AlertingItems, AlertingKey, AlertingKind};
-pub use features::{FEATURE_LEVEL, Feature};
+pub use features::{FEATURE_LEVEL, FEATURE_LEVEL_MIN, Feature, SkippedRelease};
 pub use layouts::SHARDS_MAX;
 pub use metric_reads::MetricReads;
 pub use notices::{Notice, NoticeCause, PeriodNotice, PeriodNotices};

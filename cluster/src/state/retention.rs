@@ -8,7 +8,7 @@ use oteld_types::internal_tenant::{retention_parent, sampled_tenant};
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
-use super::{ClusterState, Feature, SizeExpiry, TenantEntry};
+use super::{ClusterState, SizeExpiry, TenantEntry};
 use crate::command::{Applied, Rejected};
 use crate::retention::{floor_at, parse_retention, size_floor_max};
 
@@ -155,7 +155,7 @@ impl ClusterState {
         }
         self.advance_tombstones();
         self.forget_old_reads();
-        if self.supports(Feature::TokenCleanup) {
+        if !self.has_first_rules() {
             self.policies.forget_expired_tokens(Duration::from_nanos(unix_nano).as_secs());
         }
         Applied::Done
@@ -193,7 +193,7 @@ impl ClusterState {
         let floor = before.min(size_floor_max(self.time_unix_nano)).start_unix_nano();
         let due =
             Vec::from_iter(Signal::ALL.into_iter().filter(|signal| self.floor(tenant, *signal) < floor));
-        let needs_announcement = self.supports(Feature::DeletionPlans);
+        let needs_announcement = !self.has_first_rules();
         let entry = self.limited_tenant(tenant, bytes_max)?;
         let announced = entry.size_expiry.take_if(|expiry| before <= expiry.before);
         if announced.is_none() && needs_announcement {
@@ -265,8 +265,7 @@ mod tests {
 
     #[test]
     fn size_limit_deletes_only_what_it_has_announced_under_the_same_limit() {
-        let mut state =
-            ClusterState { feature_level: Feature::DeletionPlans.level(), ..ClusterState::default() };
+        let mut state = ClusterState { feature_level: 2, ..ClusterState::default() };
         state.advance_time(100 * Window::NANOS);
         let set_limit = |state: &mut ClusterState, bytes| {
             let expect = state.limits("shop");

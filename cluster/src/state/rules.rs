@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use oteld_types::policy::CONSOLE_FILE_PREFIX;
 
+use super::ClusterState;
 use super::tenants::check_text;
-use super::{ClusterState, Feature};
 use crate::command::{Applied, Rejected};
 
 /// Maximum compressed size of all rule files. Every node saves them with each change of the metadata.
@@ -87,9 +87,7 @@ impl ClusterState {
             ));
         }
         let [before, after] = [&self.rule_files, &files].map(|files| ConsoleUsage::of(files, tenant));
-        if let Some(limit) =
-            after.exceeded_limit(&before).filter(|_| self.supports(Feature::ConsoleRuleLimits))
-        {
+        if let Some(limit) = after.exceeded_limit(&before).filter(|_| !self.has_first_rules()) {
             return invalid(format!("{limit}; delete one, or load a file with `otelctl rules load`"));
         }
         if files == self.rule_files {

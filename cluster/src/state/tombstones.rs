@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use oteld_types::Window;
 use oteld_types::tombstone::{Deletion, Lift, Tombstone};
 
+use super::ClusterState;
 use super::tenants::check_text;
-use super::{ClusterState, Feature};
 use crate::command::{Applied, Rejected};
 
 /// Limits on all tombstones together. Every node saves them with each change of the metadata, and every store with each manifest.
 const TOMBSTONES_MAX: usize = 4096;
 const SELECTION_BYTES_MAX: usize = 4 << 20;
-/// The members of version 0.1.0 must reject the same commands.
 const SELECTION_BYTES_MAX_OF_LEVEL_1: usize = 1 << 20;
 
 fn selection_bytes(deletion: &Deletion) -> usize {
@@ -119,8 +118,8 @@ impl ClusterState {
             return Err(invalid("its future times do not ascend from the end of its range"));
         }
 
-        let is_current = self.supports(Feature::DeletionPlans);
-        let bytes_max = if is_current { SELECTION_BYTES_MAX } else { SELECTION_BYTES_MAX_OF_LEVEL_1 };
+        let bytes_max =
+            if self.has_first_rules() { SELECTION_BYTES_MAX_OF_LEVEL_1 } else { SELECTION_BYTES_MAX };
         let has_room = |list: &[Tombstone]| {
             let bytes: usize = list.iter().map(|of| selection_bytes(&of.deletion)).sum();
             // A tenant and signal have only one summary, so their number is bounded too.
@@ -270,8 +269,7 @@ mod tests {
     }
 
     fn current_cluster() -> ClusterState {
-        let feature_level = Feature::DeletionPlans.level();
-        ClusterState { cluster: Some(ClusterId(1)), feature_level, ..ClusterState::default() }
+        ClusterState { cluster: Some(ClusterId(1)), feature_level: 2, ..ClusterState::default() }
     }
 
     fn lift(state: &mut ClusterState, ids: &BTreeSet<u64>) {

@@ -79,7 +79,10 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
     let under_replicated =
         shards.iter().filter(|shard| !is_fully_replicated(shard, replicas_wanted)).count() as u32;
     let moving = shards.iter().filter(|shard| shard.new.is_some()).count() as u32;
-    let (verdict, reasons) = assess_health(gathered, under_replicated);
+    let (verdict, reasons) = match gathered.state.check_release() {
+        Ok(()) => assess_health(gathered, under_replicated),
+        Err(skipped) => (Verdict::Unavailable, vec![skipped.to_string()]),
+    };
     let nodes = node_statuses(gathered);
     ClusterStatus {
         cluster_id: gathered.state.cluster.map(|id| id.to_string()),
@@ -228,7 +231,7 @@ fn node_status(
         address: node.address.clone(),
         roles,
         zone: node.zone.clone(),
-        version: own.map(|own| own.version.as_deref().unwrap_or("0.1.0").to_owned()),
+        version: own.and_then(|own| own.version.clone()),
         state: match node.state {
             state::NodeState::Down => NodeState::Down,
             state::NodeState::Removed => NodeState::Removed,

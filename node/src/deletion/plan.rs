@@ -71,9 +71,6 @@ impl Deletions {
     /// Resolves the defaults of a request, and checks that it can be done exactly. Changes nothing.
     pub(super) async fn plan(&self, request: &DeleteRows) -> Result<Plan, AdminError> {
         let state = self.gatherer.latest_state().await?;
-        if !state.supports(Feature::DeletionPlans) {
-            return Err(Refusal::UpgradeInProgress.into());
-        }
         let now_unix_nano = self.gatherer.agreed_now().await?;
         let mut deletion = resolve(request, now_unix_nano)?;
         if deletion.signal == Signal::Metrics {

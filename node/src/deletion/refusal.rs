@@ -77,8 +77,6 @@ pub(super) enum Refusal {
          its resource; select those by `job` and `instance`, or exclude it with __name__!=\"target_info\""
     )]
     DerivedTargetInfo,
-    #[error("cannot check a deletion while nodes run version 0.1.0; upgrade all nodes first")]
-    UpgradeInProgress,
 
     #[error(
         "deletion {0} does not exist, or is a retention rule, which cannot be lifted even after its removal; see `otelctl delete status`"

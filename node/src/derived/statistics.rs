@@ -365,9 +365,6 @@ impl StatisticsWriter {
         window: Window,
         now_unix_nano: u64,
     ) -> Result<(), QueryError> {
-        if !self.view.state().supports(Feature::StatisticsZeros) {
-            return Ok(());
-        }
         let unfinished = Minute::of(now_unix_nano.saturating_sub(EXPORT_DELAY_NANOS));
         let mut zeros = match self.data.query(tenant, ActivityRequest { signal, window }).await {
             Ok(activity) => activity.missing_zeros(window, unfinished),
@@ -487,9 +484,13 @@ impl StatisticsWriter {
         let mut names =
             self.data.query(tenant, StoredNamesRequest { signal, window: minutes[0].window() }).await?;
         let minutes = minutes.iter().copied().collect();
-        let with_internal_roots = self.view.state().supports(Feature::InternalRootStatistics);
-        let request =
-            ComputeRequest { signal, minutes, by_minute: true, names: names.clone(), with_internal_roots };
+        let request = ComputeRequest {
+            signal,
+            minutes,
+            by_minute: true,
+            names: names.clone(),
+            with_internal_roots: true,
+        };
         let view = TenantView::whole(tenant.clone());
         let aggregates = compute(&self.data.read, &view, request.clone()).await?.value;
         if aggregates.fit(&names) {

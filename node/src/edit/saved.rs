@@ -9,7 +9,6 @@ use http::StatusCode;
 use oteld_api::saved::{DeleteParameters, Document, SaveItem, SavedItem, SavedItems};
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
-use oteld_cluster::state::Feature;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -55,10 +54,6 @@ pub(super) async fn save(
     request: Result<Json<SaveItem>, JsonRejection>,
 ) -> Result<Json<SavedItem>, AdminError> {
     let SaveItem { version: expected, document } = request?.0;
-    if document.has_board_options() && !gatherer.meta.state().supports(Feature::BoardOptions) {
-        let message = "version 0.1.0 cannot read this board; upgrade all nodes first";
-        return Err(AdminError::Conflict(message.to_owned()));
-    }
     let json = document.encode().map_err(|error| AdminError::Invalid(error.to_string()))?;
     let saved = SavedItem { name: item.name.clone(), version: version(&json), document };
     replace(&gatherer, item, expected, Some(json)).await?;

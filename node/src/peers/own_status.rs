@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct OwnStatus {
     pub name: String,
-    /// The version of the node's binary. Only version 0.1.0 does not report it.
+    /// The version of the node's binary.
     pub version: Option<String>,
     /// Replica id of the node's open store. If the store was just replaced, the cluster metadata may still
     /// list the old id.

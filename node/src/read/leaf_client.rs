@@ -166,10 +166,7 @@ pub trait LeafClient: Send + Sync {
 
     /// Returns what the translation of a search may use.
     fn search_extensions(&self) -> Extensions {
-        Extensions {
-            traceql: self.supports(Feature::ExceptionRecords),
-            logql: self.supports(Feature::LogArrayElements),
-        }
+        Extensions { traceql: true, logql: self.supports(Feature::LogArrayElements) }
     }
 
     fn replication_factor(&self) -> u32 {

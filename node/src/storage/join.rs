@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use oteld_cluster::state::Feature;
-use oteld_columnar::format::SegmentVersion;
 use oteld_env::Env;
 use oteld_env::objects::BlockCacheOptions;
 use oteld_store::{OpenError, Store, StoreOptions, Tiering};
@@ -76,8 +74,6 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             tiering: tiering.clone(),
             scrub_bytes_per_second: objects.scrub_bytes_per_second,
             scrub_interval: objects.scrub_interval,
-            // The cluster's feature level is not known yet.
-            segment_version: SegmentVersion::V1,
             record_classifier: Some(oteld_query::logql::LEVEL_CLASSIFIER),
             deletion_matcher: Some(oteld_query::deletion::match_rows),
             ..StoreOptions::default()
@@ -204,14 +200,11 @@ pub fn spawn_quarantine_cleanup(
     env.tasks.spawn(stop.run_until_cancelled_owned(predecessors.run()));
 }
 
-/// Tells the store which replicas still exist, and which segments they can read. Runs until the metadata channel closes.
+/// Tells the store which replicas still exist. Runs until the metadata channel closes.
 async fn follow_metadata(store: Store, view: ClusterView) {
     let mut changes = view.changes();
     loop {
         changes.borrow_and_update();
-        if view.state().supports(Feature::SegmentVersion2) {
-            store.allow_segment_version(SegmentVersion::V2);
-        }
         let replicas = view.state().replicas();
         if replicas.contains(&store.replica()) {
             store.retain_cursors(&replicas);

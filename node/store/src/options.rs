@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::model::RecordClassifier;
 use oteld_columnar::scan::DeletionMatcher;
 use oteld_env::Objects;
@@ -63,8 +62,6 @@ pub struct StoreOptions {
     pub scrub_bytes_per_second: u64,
     /// Minimum time between two verifications of an intact object by the scrubber.
     pub scrub_interval: Duration,
-    /// The newest version that new segments may have, until [`crate::Store::allow_segment_version`] raises it.
-    pub segment_version: SegmentVersion,
     /// Classifies the log records in new segments; `None` stores no classes.
     pub record_classifier: Option<RecordClassifier>,
     /// Evaluates the queries of tombstones. Without it, reading a segment that a tombstone overlaps fails.
@@ -124,7 +121,6 @@ impl Default for StoreOptions {
             tiering: None,
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(7 * 24),
-            segment_version: SegmentVersion::NEWEST,
             record_classifier: None,
             deletion_matcher: None,
             query_memory_bytes_max: 1 << 30,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_columnar::batch::Batch;
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
 use oteld_columnar::scan::QueryMemory;
 use oteld_env::Env;
@@ -84,7 +83,6 @@ impl Store {
         let room = queue_units_max(options.wal_queue_bytes_max) as usize;
         let engine = Arc::new(Engine {
             replica: manifest.current().replica,
-            segment_version: Mutex::new(options.segment_version),
             next_segment: AtomicU64::new(manifest.current().next_segment),
             boot,
             position: watch::channel(state.position).0,
@@ -220,12 +218,6 @@ impl Store {
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.0.engine
-    }
-
-    /// Lets new segments have `version`, until the store is closed. Call it once all peers can read that version.
-    pub fn allow_segment_version(&self, version: SegmentVersion) {
-        let mut allowed = self.engine().segment_version.lock();
-        *allowed = version.max(*allowed);
     }
 
     /// Returns the options that the store was opened with.

@@ -116,15 +116,6 @@ pub enum DocumentError {
 }
 
 impl Document {
-    /// Returns whether it has fields or values that version 0.1.0 cannot read.
-    pub fn has_board_options(&self) -> bool {
-        let Document::Board { service, panels, .. } = self else { return false };
-        let has_options = |Panel { display, width, legend, color, .. }: &Panel| {
-            *display == PanelDisplay::Number || width.is_some() || legend.is_some() || color.is_some()
-        };
-        service.is_some() || panels.iter().any(has_options)
-    }
-
     /// Returns the JSON that the cluster stores.
     ///
     /// # Errors

@@ -53,10 +53,10 @@ pub(crate) struct Request {
     query: String,
     /// Delete from this event time on: an age like 3d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix
     /// seconds (default: the oldest row).
-    #[arg(long, visible_alias = "since", alias = "from", value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = parse_time)]
     start: Option<u64>,
     /// Delete before this event time, in the same formats as --start (default: now).
-    #[arg(long, alias = "to", value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     end: Option<u64>,
     /// Permanently delete the rows. Without this, only show them.
     #[arg(long)]

@@ -18,7 +18,6 @@ use super::{
 };
 use crate::attributes::{AttributeValues, GROUP, listed_columns, lists_members};
 use crate::column::{Scalar, canonical, values};
-use crate::format::SegmentVersion;
 use crate::model::Stream;
 
 /// Maximum number of attribute columns listed for the rows of a page, and for their events. More usually means that keys are generated.
@@ -101,16 +100,11 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Indexes the next page, which has log records. Builds only what `version` can have.
-    pub fn add_logs(
-        &mut self,
-        logs: &LogColumns<'_>,
-        size: PageSize,
-        version: SegmentVersion,
-    ) -> PageSummary {
+    /// Indexes the next page, which has log records.
+    pub fn add_logs(&mut self, logs: &LogColumns<'_>, size: PageSize) -> PageSummary {
         self.values.clear();
         let keys = self.add_attributes(logs.attributes, None);
-        let summary = self.list_keys(keys, &[logs.attributes], version);
+        let summary = self.list_keys(keys, &[logs.attributes]);
         self.values.extend(logs.trace_ids.chunk_by(|a, b| a == b).map(|run| trace_id_hash(&run[0])));
         let available = size.scanned_bytes * FILTERS_PERCENT / 100;
         if available >= STRIPES {
@@ -137,29 +131,21 @@ impl IndexBuilder {
             ..summary
         };
         let mut summary = self.finish_page(summary, available, available >= STRIPES);
-        if version >= SegmentVersion::V2 {
-            summary.has_literal_identifiers = summary.filters[FilterKind::Identifiers as usize].width > 0
-                && logs.lines.iter().all(|line| ngrams::has_literal_identifiers(line));
-            self.add_fields(&mut summary, size.scanned_bytes, &[logs.event_names], &[logs.attributes]);
-        }
+        summary.has_literal_identifiers = summary.filters[FilterKind::Identifiers as usize].width > 0
+            && logs.lines.iter().all(|line| ngrams::has_literal_identifiers(line));
+        self.add_fields(&mut summary, size.scanned_bytes, &[logs.event_names], &[logs.attributes]);
         summary
     }
 
     /// Same as [`IndexBuilder::add_logs`], for spans of the (shard, tenant) group `group`.
-    pub fn add_spans(
-        &mut self,
-        group: u32,
-        spans: &SpanColumns<'_>,
-        page_bytes: usize,
-        version: SegmentVersion,
-    ) -> PageSummary {
+    pub fn add_spans(&mut self, group: u32, spans: &SpanColumns<'_>, page_bytes: usize) -> PageSummary {
         self.values.clear();
         let mut keys = self.add_attributes(spans.attributes, Some(group));
         let events = self.add_attributes(spans.event_attributes, None);
         self.dictionaries.add_spans(group, spans);
         keys.extend(events.into_iter().map(|key| KeySummary { is_event: true, ..key }));
         let attributes = [spans.attributes, spans.event_attributes];
-        let summary = self.list_keys(keys, &attributes, version);
+        let summary = self.list_keys(keys, &attributes);
         let mut has_unique_spans = true;
         let mut ids = Vec::new();
         let mut rows = spans.span_and_parent_ids.iter().zip(spans.kinds);
@@ -184,21 +170,14 @@ impl IndexBuilder {
             ..summary
         };
         let mut summary = self.finish_page(summary, page_bytes * FILTERS_PERCENT / 100, false);
-        if version >= SegmentVersion::V2 {
-            let names = [spans.names, spans.status_messages, spans.event_names];
-            self.add_fields(&mut summary, page_bytes, &names, &attributes);
-        }
+        let names = [spans.names, spans.status_messages, spans.event_names];
+        self.add_fields(&mut summary, page_bytes, &names, &attributes);
         summary
     }
 
     /// Starts the summary of the current page. If its keys are too many to list, nothing can tell which to look up in the value
     /// filter, so the collected values are replaced with all strings of `attributes`, without their keys.
-    fn list_keys(
-        &mut self,
-        keys: Vec<KeySummary>,
-        attributes: &[&[AttributeValues<'_>]],
-        version: SegmentVersion,
-    ) -> PageSummary {
+    fn list_keys(&mut self, keys: Vec<KeySummary>, attributes: &[&[AttributeValues<'_>]]) -> PageSummary {
         let of_events = keys.iter().filter(|key| key.is_event).count();
         if of_events.max(keys.len() - of_events) <= KEYS_MAX {
             return PageSummary {
@@ -207,11 +186,10 @@ impl IndexBuilder {
             };
         }
         self.values.clear();
-        let has_unkeyed_values = version >= SegmentVersion::V2;
-        for column in attributes.iter().copied().flatten().filter(|_| has_unkeyed_values) {
+        for column in attributes.iter().copied().flatten() {
             column.for_each_string(&mut |text| _ = self.values.insert(unkeyed_value_hash(text)));
         }
-        PageSummary { has_unkeyed_values, ..PageSummary::default() }
+        PageSummary { has_unkeyed_values: true, ..PageSummary::default() }
     }
 
     /// Builds the filters of the current page's fields. Words come first, because they need the least space.

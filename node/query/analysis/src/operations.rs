@@ -22,8 +22,7 @@ pub struct OperationsRequest {
     pub time_unix_nano: Range<u64>,
 }
 
-/// Statistics of the traces of some shards. Its size depends only on the number of operations. Nodes of version
-/// 0.1.0 omit the requests, all timelines, and how parents depend on their children.
+/// Statistics of the traces of some shards. Its size depends only on the number of operations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationProfile {
     pub traces: u64,
@@ -32,7 +31,6 @@ pub struct OperationProfile {
     /// By the operations of a parent and its child.
     pub(super) children: BTreeMap<(Operation, Operation), ChildStatistics>,
     /// The spans at which a trace enters a service.
-    #[serde(default)]
     pub(super) requests: BTreeMap<Operation, RequestStatistics>,
 }
 
@@ -59,7 +57,7 @@ pub(super) type Example = (u64, [u8; 16]);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct SpanStatistics {
     pub count: u64,
-    /// The sums of the self times in milliseconds, and of their `ln(1 + ms)`.
+    /// The sums of the self times in milliseconds, and of their `ln(1 + ms)`. Only a front of version 0.2.0 requires them.
     pub self_ms: f64,
     pub log_self_ms: f64,
     /// By self time in nanoseconds.
@@ -68,10 +66,8 @@ pub(super) struct SpanStatistics {
     pub failures: u64,
     /// By start time.
     pub last_failure: Example,
-    #[serde(default)]
     pub self_times: Timeline,
     /// The spans that `failures` counts.
-    #[serde(default)]
     pub failed: Timeline,
 }
 
@@ -99,15 +95,11 @@ pub(super) struct ChildStatistics {
     /// By number of children.
     pub most_calls: Example,
     /// The spans that `parents` counts.
-    #[serde(default)]
     pub timeline: Timeline,
     /// The number of parents that failed together with such a child, and of those that succeeded although the last one failed.
-    #[serde(default)]
     pub failed_parents: u64,
-    #[serde(default)]
     pub tolerant_parents: u64,
     /// The number of parents that waited for such a child to end.
-    #[serde(default)]
     pub waiting_parents: u64,
 }
 

@@ -27,7 +27,7 @@ pub struct StreamsRequest {
     pub listing: LabelListing,
 }
 
-/// What a caller takes from the label sets of streams. A storage node may reduce them to that; one of version 0.1.0 does not.
+/// What a caller takes from the label sets of streams. A storage node may reduce them to that.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub enum LabelListing {
     #[default]

@@ -277,8 +277,7 @@ pub struct SamplesReply {
     pub aggregates: Vec<PartialAggregate>,
     /// Stale markers that may end a series in another reply, as ([`LeafSeries::stream`], time in milliseconds).
     pub ended: Vec<(u64, i64)>,
-    /// The census of each selector, in request order. Version 0.1.0 sends none.
-    #[serde(default)]
+    /// The census of each selector, in request order.
     pub censuses: Vec<Census>,
     /// The newcomers among the counters of the selectors that take a census.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

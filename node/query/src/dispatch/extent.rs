@@ -70,14 +70,7 @@ impl LeafRequest {
             matches!(self, LogEntries(_) | LogSamples(_) | LogStreams(_) | LogVolumes(_) | Patterns(_));
         let is_traces = matches!(
             self,
-            Search(_)
-                | Traces(_)
-                | Names(_)
-                | Dependencies(_)
-                | SpanMetrics(_)
-                | Compare(_)
-                | Similar(_)
-                | Operations(_)
+            Search(_) | Traces(_) | Names(_) | SpanMetrics(_) | Compare(_) | Similar(_) | Operations(_)
         );
         let is_errors = matches!(self, Errors(_) | Exceptions(_) | SpanErrors(_) | LogErrors(_));
         is_metrics || is_logs || is_traces || is_errors || matches!(self, TraceIds(_) | Versions(_))

@@ -106,7 +106,6 @@ requests! {
     Search(traceql::SearchRequest) -> traceql::SearchReply = traceql::search::leaf;
     Traces(traceql::TracesRequest) -> traceql::TracesReply = traceql::by_id::leaf;
     Names(traceql::NamesRequest) -> traceql::NamesReply = traceql::names::leaf;
-    Dependencies(traceql::DependenciesRequest) -> traceql::DependenciesReply = traceql::dependencies::leaf;
     SpanMetrics(traceql::MetricsRequest) -> traceql::MetricsReply = traceql::metrics::leaf;
     Compare(Box<traceql::CompareRequest>) -> traceql::CompareReply = traceql::compare::leaf;
 
@@ -199,7 +198,6 @@ impl LeafRequest {
             | Self::Search(_)
             | Self::Traces(_)
             | Self::Names(_)
-            | Self::Dependencies(_)
             | Self::SpanMetrics(_)
             | Self::Compare(_)
             | Self::TraceIds(_)
@@ -255,7 +253,6 @@ impl LeafRequest {
             Self::Search(_)
                 | Self::Traces(_)
                 | Self::Names(_)
-                | Self::Dependencies(_)
                 | Self::SpanMetrics(_)
                 | Self::Compare(_)
                 | Self::TraceIds(_)
@@ -299,7 +296,7 @@ impl LeafReply {
             Self::Compare(reply) => reply.bytes(),
             Self::Export(_) => wire_bytes,
             // These replies consist of structs with named fields, and their item counts are limited.
-            Self::Search(_) | Self::Traces(_) | Self::Names(_) | Self::Dependencies(_) => 2 * wire_bytes,
+            Self::Search(_) | Self::Traces(_) | Self::Names(_) => 2 * wire_bytes,
             // The remaining estimates include the memory for merging, which `Merge` does not charge.
             Self::Patterns(counts) => counts.memory_bytes(),
             Self::Exceptions(exceptions) => exceptions.memory_bytes(),

@@ -25,13 +25,13 @@ pub struct Translation {
 /// Terms of which any must hold. Only terms with the same key share a condition.
 type Condition<'a> = Vec<Term<'a>>;
 
-/// The extensions of the languages that a translation may use. Earlier releases lack them.
+/// The extensions of the languages that a translation may use.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extensions {
     /// TraceQL's `exceptions()` and `any()`. Terms then also find spans by their exception records, and apply to the events of
-    /// a span independently.
+    /// a span independently. Exports and deletions, which test each span by itself, cannot use them.
     pub traceql: bool,
-    /// LogQL's `any()`. Terms then also test the elements of arrays.
+    /// LogQL's `any()`. Terms then also test the elements of arrays. Version 0.2.0 lacks it.
     pub logql: bool,
 }
 

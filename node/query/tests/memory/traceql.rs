@@ -1,4 +1,4 @@
-//! Memory of every TraceQL stage and metrics function, and of lookups, listings and service dependencies.
+//! Memory of every TraceQL stage and metrics function, and of lookups and listings.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use oteld_query::semi_join::{self, TraceIdsRequest};
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{
-    self, DependenciesRequest, MetricsExecution, MetricsRound, NamesOf, NamesRequest, SearchRequest,
-    TracesRequest, by_id, dependencies, names, search,
+    self, MetricsExecution, MetricsRound, NamesOf, NamesRequest, SearchRequest, TracesRequest, by_id, names,
+    search,
 };
 use oteld_query::{LeafRequest, Limits};
 
@@ -117,7 +117,6 @@ fn lookups() -> Vec<LeafRequest> {
     ];
     let mut all = listings.map(|of| LeafRequest::Names(NamesRequest { of, time_unix_nano: TIME })).to_vec();
     all.push(TraceIdsRequest::new(Signal::Traces, "{}", TIME, &Limits::default()).unwrap().into());
-    all.push(LeafRequest::Dependencies(DependenciesRequest { time_unix_nano: TIME }));
     let trace_ids = (1..=100).map(u128::to_be_bytes).collect();
     all.push(LeafRequest::Traces(TracesRequest { trace_ids, time_unix_nano: TIME }));
     all
@@ -131,9 +130,6 @@ fn run(harness: &mut Harness, name: &str, request: LeafRequest) -> Outcome {
         LeafRequest::Traces(request) => harness.run(name, Some(request), |replies, _| by_id::merge(replies)),
         LeafRequest::Names(request) => {
             harness.run(name, Some(request), |replies, _| Ok(names::merge(replies, names::NAMES_MAX)))
-        }
-        LeafRequest::Dependencies(request) => {
-            harness.run(name, Some(request), |replies, _| dependencies::merge(replies))
         }
         LeafRequest::TraceIds(request) => {
             harness.run(name, Some(request), |replies, _| Ok(semi_join::merge(replies)))

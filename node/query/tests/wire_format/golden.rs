@@ -1,5 +1,5 @@
 //! Verifies and writes the golden files. A version has the file `limits`, and for each example the files `NAME` and
-//! `NAME.reply`. Version 1 has only a few requests, and no replies.
+//! `NAME.reply`.
 
 #![allow(clippy::disallowed_methods, reason = "reads files of the repository")]
 
@@ -14,6 +14,11 @@ use crate::fixture::Fixture;
 use crate::value::Value;
 use crate::variants::variants;
 
+/// The version of the previous release.
+const OLDEST_VERSION: usize = 2;
+/// An example in that version of a request that its fronts never send.
+const UNSENT: &str = "traceql-dependencies";
+
 const LIMITS: &str = "limits";
 const REPLY_EXTENSION: &str = "reply";
 
@@ -23,13 +28,14 @@ fn directory(version: usize) -> PathBuf {
 
 /// Returns the directory of each version, oldest first.
 fn versions() -> Vec<PathBuf> {
-    let versions: Vec<PathBuf> = (1..).map(directory).take_while(|path| path.is_dir()).collect();
+    let versions: Vec<PathBuf> = (OLDEST_VERSION..).map(directory).take_while(|path| path.is_dir()).collect();
     assert!(!versions.is_empty());
     versions
 }
 
 fn files(version: &Path) -> BTreeSet<PathBuf> {
-    fs::read_dir(version).unwrap().map(|entry| entry.unwrap().path()).collect()
+    let all = fs::read_dir(version).unwrap().map(|entry| entry.unwrap().path());
+    all.filter(|file| file.file_stem().unwrap() != UNSENT).collect()
 }
 
 fn is_reply(file: &Path) -> bool {
@@ -121,7 +127,7 @@ async fn write_the_next_version() {
         files.push((name.to_owned(), request.encode().unwrap()));
         files.push((format!("{name}.{REPLY_EXTENSION}"), reply.encode().unwrap()));
     }
-    let version = directory(versions().len() + 1);
+    let version = directory(OLDEST_VERSION + versions().len());
     fs::create_dir(&version).unwrap();
     for (name, bytes) in files {
         fs::write(version.join(name), bytes).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of the wire format of leaf requests and their replies. During a rolling upgrade, storage nodes must execute the
 //! requests of the previous release, and fronts must decode its replies.
 //!
-//! `tests/golden/` has one directory per version of the format.
+//! `tests/golden/` has the format of the previous release, and this one.
 //! `cargo test -p oteld-query --test wire_format -- --ignored` adds the next directory. If the last version has not
 //! been released, delete its directory first.
 

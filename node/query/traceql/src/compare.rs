@@ -56,10 +56,8 @@ pub struct CompareRequest {
 pub struct CompareReply {
     tallies: BTreeMap<Subset, Tally>,
     pub(super) inspected_traces: u64,
-    #[serde(default)]
     pub(super) inspected_spans: u64,
     /// The size of the baseline and of the selection in a sample.
-    #[serde(default)]
     sides: [SideSize; 2],
 }
 

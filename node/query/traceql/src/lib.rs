@@ -1,5 +1,4 @@
-//! Trace queries for the Jaeger and Tempo APIs: TraceQL, lookup by id, tag names and values, and service
-//! dependencies.
+//! Trace queries for the Jaeger and Tempo APIs: TraceQL, lookup by id, and tag names and values.
 //!
 //! All spans of a trace are in one shard, so filters over a whole trace run on one storage node. The
 //! exception is a trace that was in progress when the shard count changed: it is split over two shards, and
@@ -40,7 +39,6 @@ mod whole_traces;
 pub mod by_id;
 pub mod compare;
 pub mod selection;
-pub mod dependencies;
 mod execution;
 pub mod metrics;
 pub mod names;
@@ -54,7 +52,6 @@ mod tests;
 pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use confidence::Bounds;
-pub use dependencies::{DependenciesReply, DependenciesRequest};
 pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};

@@ -236,22 +236,13 @@ async fn metrics_and_value_listings_equal_the_model() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dependencies_and_operations_equal_the_model() {
+async fn operations_equal_the_model() {
     let (traces, store) = dataset(&Random::from_seed(3)).await;
     let budget = ScanBudget::unlimited();
-    let mut calls = BTreeMap::new();
-    let mut operations = BTreeSet::new();
-    let service = |row: &SpanRow| service_name(&row.stream.resource).to_owned();
-    for (spans, child) in traces.iter().flat_map(|spans| spans.iter().map(move |child| (spans, child))) {
-        let parent = spans.iter().find(|row| row.span.span_id == child.span.parent_span_id).unwrap_or(child);
-        *calls.entry((service(parent), service(child))).or_default() += 1;
-        let operation = Name::Operation { name: child.span.name.to_string(), kind: child.span.kind };
-        operations.extend((service(child) == "x").then_some(operation));
-    }
-    calls.retain(|(parent, child), _| parent != child);
-    let request = DependenciesRequest { time_unix_nano: 0..u64::MAX };
-    let replies = store.on_leaves(&budget, |context| dependencies::leaf(context, &request).unwrap());
-    assert_eq!(dependencies::merge(replies).unwrap().calls, calls);
+    let of_service = traces.iter().flatten().filter(|row| service_name(&row.stream.resource) == "x");
+    let operations = BTreeSet::from_iter(
+        of_service.map(|row| Name::Operation { name: row.span.name.to_string(), kind: row.span.kind }),
+    );
     let request =
         NamesRequest { of: NamesOf::Operations { service: "x".to_owned() }, time_unix_nano: 0..u64::MAX };
     let replies = store.on_leaves(&budget, |context| names::leaf(context, &request).unwrap());

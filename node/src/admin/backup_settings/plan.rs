@@ -383,17 +383,10 @@ impl Planner<'_> {
     }
 
     fn partial_response(&self, tenant: Option<&str>, is_allowed: bool) -> Decision {
-        let state = &self.target.state;
-        let current = state.policies.get(tenant);
+        let current = self.target.state.policies.get(tenant);
         let here = current.partial_response;
         if here == Some(is_allowed) {
             return Ok(None);
-        }
-        let feature = Feature::PartialResponseSetting;
-        if !state.supports(feature) {
-            return Err(
-                Rejected::FeatureDisabled { required: feature.level(), level: state.feature_level }.into()
-            );
         }
         let command = self.set_policy(tenant, TenantPolicy { partial_response: Some(is_allowed), ..current });
         let objection = here.map(|here| differs(is_allowed, here));

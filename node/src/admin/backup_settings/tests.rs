@@ -280,15 +280,6 @@ fn restored_tenant_keeps_inherited_defaults_without_affecting_others() {
 }
 
 #[test]
-fn partial_response_is_dropped_before_the_upgrade_is_complete() {
-    let mut target = Cluster::new(2, 0);
-    target.state.feature_level = 1;
-    let settings = vec![Setting::PartialResponse { tenant: None, is_allowed: true }];
-    let dropped = target.restore(&RestoreSettings { settings, ..Cluster::new(1, 0).backup() }).dropped;
-    assert!(matches!(&dropped[..], [line] if line.contains("requires feature level 2")), "{dropped:?}");
-}
-
-#[test]
 fn invalid_settings_are_dropped_with_their_cause() {
     let rules = RedactionRules { mask: ["(".into()].into(), ..RedactionRules::default() };
     let settings = vec![

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_cluster::state::Feature;
 use oteld_columnar::model::Signal;
 use oteld_query::analysis::baseline::{History, LAST_HOUR, MissingSlice};
 use oteld_query::analysis::diagnosis::Observation;
@@ -41,7 +40,7 @@ pub(super) async fn choose_sample(
     let Context { state, tenant, .. } = context;
     // The search for a baseline can reach into earlier layouts.
     let of = state.leaf_client.width_divisor(tenant, &(0..periods[0].end.max(periods[1].end)));
-    if of == 1 || !state.leaf_client.supports(Feature::Estimates) {
+    if of == 1 {
         return Ok(None);
     }
     let mut spans = 0.0;

@@ -1,6 +1,5 @@
 //! Groups errors, with the rounds that join exception records to their spans.
 
-use oteld_cluster::state::Feature;
 use oteld_query::analysis::errors::join::{ExceptionsRequest, LogErrorsRequest, SpanErrorsRequest};
 use oteld_query::analysis::errors::{ErrorGroups, ErrorSource, ErrorsRequest};
 use oteld_query::{Merge, QueryError, QueryErrorKind};
@@ -18,7 +17,7 @@ pub(crate) async fn group(
     tenant: &TenantView,
     errors: ErrorsRequest,
 ) -> Result<QueryOutcome<ErrorGroups>, QueryError> {
-    if errors.source == Some(ErrorSource::Log) || !state.leaf_client.supports(Feature::ExceptionRecords) {
+    if errors.source == Some(ErrorSource::Log) {
         return run_merged(state, tenant, errors).await;
     }
     match group_with_records(state, tenant, errors.clone()).await {

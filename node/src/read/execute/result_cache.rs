@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use oteld_cluster::state::Feature;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::result_cache::Refresh;
 use oteld_query::timeline::{RangeQuery, Timeline};
@@ -34,7 +33,6 @@ pub(super) async fn refresh(
     let Ok(whole) = tenant.unrestricted() else { return Ok(None) };
     // An eventually consistent read can miss rows that the version covers, and the cache has results from rollups.
     let is_allowed = !options.bypasses_cache && !options.eventual && !options.only_raw;
-    let is_allowed = is_allowed && state.leaf_client.supports(Feature::ChangeLogs);
     let Some(query) = query.filter(|query| is_allowed && state.results.accepts(&query.steps)) else {
         return Ok(None);
     };

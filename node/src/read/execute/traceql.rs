@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_cluster::state::Feature;
 use oteld_columnar::model::SpanRow;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
@@ -82,8 +81,7 @@ pub(crate) async fn metrics_or_estimate(
         && (tenant.unrestricted().ok().zip(cacheable.as_ref()))
             .is_some_and(|(tenant, query)| state.results.has_most_steps(tenant, query));
     let divisor = state.leaf_client.width_divisor(tenant, &execution.time_unix_nano());
-    let may_sample = !is_cached && state.leaf_client.supports(Feature::Estimates);
-    let mut next = execution.first_sample(divisor).filter(|_| may_sample);
+    let mut next = execution.first_sample(divisor).filter(|_| !is_cached);
     let started = Instant::now();
     while let Some(sample) = next {
         let of_sample = LeafOptions { sample: Some(sample), ..options };

@@ -200,10 +200,6 @@ impl FanOut {
         let limits = Limits { tenant_memory_bytes_max, is_internal, priority, ..self.limits.clone() };
         let mut restriction = Bytes::new();
         if !member.restriction.permits_all() {
-            if !self.supports(Feature::Restrictions) {
-                let message = "a selector can restrict a query only after all nodes were upgraded";
-                return Err(QueryError::new(QueryErrorKind::NotSupported, message));
-            }
             restriction = rmp_serde::to_vec_named(&member.restriction).map_err(internal)?.into();
         }
         Ok(WireRequest {
@@ -288,11 +284,10 @@ impl LeafClient for FanOut {
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError> {
         let _timer = time_stage(&self.stages, Stage::FanOut);
-        let labels_tenant = tenant.has_several();
-        if labels_tenant && !self.supports(Feature::MultiTenantQueries) {
-            let message = "a query can have several tenants only after all nodes were upgraded";
-            return Err(QueryError::new(QueryErrorKind::NotSupported, message));
+        if let Err(skipped) = self.view.check_release() {
+            return Err(QueryError::new(QueryErrorKind::Unavailable, skipped.to_string()));
         }
+        let labels_tenant = tenant.has_several();
         if labels_tenant && !request.merges_across_tenants() {
             return Err(QueryError::bad(TenantError::Several.to_string()));
         }

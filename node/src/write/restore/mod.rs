@@ -26,8 +26,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, header};
 use oteld_api::admin::backup::{RESTORE_PATH, RestoreParameters, RestoreProgress, SEGMENT_TYPE};
-use oteld_cluster::state::Feature;
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::model::{Rows, Shard, Signal, Splits, Tenant};
 use oteld_env::Env;
 use oteld_ingest::route::{equivalent_shard, route_restored};
@@ -163,7 +161,6 @@ impl Restore {
         for index in BTreeSet::from_iter(pages.iter().map(|page| segment.pages()[*page].group)) {
             let group = &segment.groups()[index];
             if self.is_restored_whole(segment, group, selection)
-                && self.is_readable_by_all_nodes(segment, group)
                 && !self.may_have_deleted_rows(segment, group, selection)
                 && let Some(splits) = self.view.splits(&group.tenant)
                 && let Some(shard) = shard_of_group(segment, group, selection, &splits)
@@ -186,12 +183,6 @@ impl Restore {
                 && time >= self.ingest.floor(&group.tenant, signal)
                 && self.destination(group.tenant.clone(), signal, time) == group.tenant
         })
-    }
-
-    /// Returns whether the cluster's feature level allows the pages of a group. Adoption copies them unchanged.
-    fn is_readable_by_all_nodes(&self, segment: &Segment, group: &Group) -> bool {
-        self.view.state().supports(Feature::SegmentVersion2)
-            || segment.pages()[group.pages.clone()].iter().all(|page| page.version() == SegmentVersion::V1)
     }
 
     /// Returns false if no tombstone selects a row of a group. Blocking.

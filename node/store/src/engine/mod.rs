@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use oteld_columnar::batch::definition_cache::DefinitionCache;
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::model::{Signal, Tenant, Window};
 use oteld_env::{Env, is_indeterminate};
 use oteld_types::tombstone::TombstoneVersion;
@@ -77,8 +76,6 @@ pub(crate) struct Engine {
     pub exporting: Arc<tokio::sync::Mutex<()>>,
     /// Serializes dropping shards with request id lookups and snapshot installs. Lock before `manifest`.
     pub loading: Arc<tokio::sync::Mutex<()>>,
-    /// The newest version that new segments may have.
-    pub segment_version: Mutex<SegmentVersion>,
     /// The next segment id to allocate.
     pub next_segment: AtomicU64,
     pub home: SegmentContext,
@@ -145,7 +142,7 @@ impl Engine {
         window: Window,
     ) -> Result<SegmentWriter, SegmentError> {
         let writer = SegmentWriter::create(&*self.env.disk, path, signal, window)?;
-        Ok(writer.with_classifier(self.options.record_classifier).with_version(*self.segment_version.lock()))
+        Ok(writer.with_classifier(self.options.record_classifier))
     }
 
     /// Returns a snapshot of all rows.

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use oteld_columnar::column::compression::ColumnCompressor;
 use oteld_columnar::column::{Effort, table};
 use oteld_columnar::entities::{Entities, Owner, StreamSet};
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::index::{IndexBuilder, PageSummary, TraceFilter};
 use oteld_columnar::model::{RecordClassifier, Shard, Signal, Stream, Tenant, Window};
 use oteld_columnar::page::{self, PageRecords, PointColumns, RecordRef};
@@ -76,8 +75,6 @@ pub struct SegmentWriter {
     last: Option<RowKey>,
     index: IndexBuilder,
     classifier: Option<RecordClassifier>,
-    /// The newest version whose encodings new pages may use.
-    version: SegmentVersion,
     columns: ColumnWriter,
 }
 
@@ -144,7 +141,6 @@ impl SegmentWriter {
             last: None,
             index: IndexBuilder::default(),
             classifier: None,
-            version: SegmentVersion::NEWEST,
             columns: ColumnWriter::default(),
         })
     }
@@ -153,12 +149,6 @@ impl SegmentWriter {
     #[must_use]
     pub(crate) fn with_classifier(self, classifier: Option<RecordClassifier>) -> Self {
         SegmentWriter { classifier, ..self }
-    }
-
-    /// Restricts new pages to the encodings of `version`.
-    #[must_use]
-    pub(crate) fn with_version(self, version: SegmentVersion) -> Self {
-        SegmentWriter { version, ..self }
     }
 
     /// Enables zstd compression, and the clustering of traces. That is slower, so it is meant for long-lived segments. Call it
@@ -176,9 +166,7 @@ impl SegmentWriter {
 
     /// Aggregations read a few columns of most pages of spans, and only compressed segments are tiered.
     fn is_chunked(&self) -> bool {
-        self.signal == Signal::Traces
-            && self.columns.compressor.is_some()
-            && self.version >= SegmentVersion::V2
+        self.signal == Signal::Traces && self.columns.compressor.is_some()
     }
 
     fn effort(&self) -> Effort {
@@ -427,9 +415,7 @@ impl SegmentWriter {
     /// Returns the stored form of a page of log records or spans, and its summary.
     fn encode_records(&mut self, page: &OpenPage) -> (StoredPage, PageSummary) {
         let mut records = page.records.gather(self.signal);
-        if self.version >= SegmentVersion::V2 {
-            records.use_field_tables();
-        }
+        records.use_field_tables();
         let stream_of = |entry: &u32| &*self.group_streams.items[*entry as usize - self.streams.len()].0;
         let streams = Vec::from_iter(page.references.iter().map(stream_of));
         let logs = (self.signal == Signal::Logs).then(|| records.of_logs(&streams));
@@ -454,9 +440,7 @@ impl SegmentWriter {
             let column = &bytes[range];
             if !has_long_texts {
                 self.columns.store(id, column)
-            } else if self.version >= SegmentVersion::V2
-                && column_writer::is_linkable(self.signal, streams.len(), id, column)
-            {
+            } else if column_writer::is_linkable(self.signal, streams.len(), id, column) {
                 self.columns.link(tenant, self.pages.len(), id, column)
             } else {
                 self.columns.compress(id, column)
@@ -466,8 +450,8 @@ impl SegmentWriter {
         let size = stored.size();
         let group = self.groups.len() as u32 - 1;
         let summary = match (logs, spans) {
-            (Some(logs), _) => self.index.add_logs(&logs, size, self.version),
-            (_, Some(spans)) => self.index.add_spans(group, &spans, size.scanned_bytes, self.version),
+            (Some(logs), _) => self.index.add_logs(&logs, size),
+            (_, Some(spans)) => self.index.add_spans(group, &spans, size.scanned_bytes),
             (None, None) => unreachable!("the page has log records or spans"),
         };
         (stored, summary)

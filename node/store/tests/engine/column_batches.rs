@@ -6,7 +6,6 @@ use std::time::Duration;
 use memchr::memmem::Finder;
 use oteld_columnar::batch::Batch;
 use oteld_columnar::column::canonical::attributes_bytes;
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::model::{AnyValue, Attributes, LogRecord, Shard, Signal, Span};
 use oteld_columnar::scan::{
     ColumnBatch, Deduplication, Field, Flow, Predicate, Projection, Scalar, Scan, ScanBudget, ScanRequest,
@@ -22,7 +21,6 @@ async fn accessors_return_the_appended_values_of_the_selected_rows() {
     for seed in 0..24 {
         let mut world = dataset::world(seed as u64);
         world.options.full_compaction_after = Duration::ZERO;
-        world.options.segment_version = if seed < 12 { SegmentVersion::V1 } else { SegmentVersion::V2 };
         // Only the largest size has split attribute columns.
         let count = [5, 150, 1500][seed % 3];
         let bodies = [Bodies::Mixed, Bodies::Templated, Bodies::Repeated, Bodies::Plain][seed % 4];

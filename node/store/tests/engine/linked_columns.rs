@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
-use oteld_columnar::format::SegmentVersion;
 use oteld_columnar::model::tombstone::Tombstones;
 use oteld_columnar::model::{AnyValue, Rows, Shard, Signal, SpanEvent, Window};
 use oteld_columnar::scan::{Flow, Predicate, Projection, Scan, ScanBudget, ScanRequest, ScanScope};
 use oteld_env::{Disk, Random};
-use oteld_store::segment::{Segment, SegmentFile};
+use oteld_store::segment::Segment;
 
 use crate::deletion::{add, erase, forget};
 use crate::snapshots::catch_up_by;
@@ -179,17 +178,4 @@ async fn a_corrupt_source_fails_the_pages_that_copy_from_it() {
     });
     assert!(scanned.is_err());
     assert!(store.lost().is_some_and(|lost| lost.contains("checksum")));
-}
-
-#[tokio::test]
-async fn segments_of_the_first_version_link_no_columns() {
-    let mut world = dataset::world(1);
-    world.options.segment_version = SegmentVersion::V1;
-    let store = world.open().await;
-    world.append(&store, &Conversations::new(4, 4).request(Signal::Traces, 200)).await;
-    store.flush().await.unwrap();
-    let path = world.disk.list(Path::new("/data/segments")).unwrap().remove(0);
-    let file = SegmentFile::open(world.env().disk, &path).unwrap();
-    assert!(file.pages().iter().all(|page| page.version() == SegmentVersion::V1));
-    world.check(&store.pin());
 }

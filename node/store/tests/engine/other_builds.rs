@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use oteld_columnar::batch::{Batch, FormatError};
 use oteld_columnar::format::SegmentVersion;
@@ -163,18 +162,12 @@ fn batch_of_another_build_is_rejected() {
 }
 
 #[tokio::test]
-async fn segments_have_version_1_until_a_later_one_is_allowed() {
-    let mut world = dataset::world(1);
-    world.options.segment_version = SegmentVersion::V1;
-    world.options.full_compaction_after = Duration::ZERO;
+async fn footer_has_the_version_that_the_pages_need() {
+    let world = dataset::world(1);
     let store = world.open().await;
-    for version in [SegmentVersion::V1, SegmentVersion::V2] {
-        store.allow_segment_version(version);
-        let request = dataset::request(&world.random, Signal::Logs, 50, Bodies::Mixed);
-        store.append(&request.batch(), &Vec::from_iter(0..request.parts.len())).await.unwrap();
-        store.flush().await.unwrap();
-        store.compact().await.unwrap();
-        let newest = world.disk.read(&paths(&world, SEGMENT).pop().unwrap()).unwrap();
-        assert_eq!(newest[newest.len() - 16], version as u8);
-    }
+    let request = dataset::request(&world.random, Signal::Logs, 50, Bodies::Mixed);
+    store.append(&request.batch(), &Vec::from_iter(0..request.parts.len())).await.unwrap();
+    store.flush().await.unwrap();
+    let segment = world.disk.read(&paths(&world, SEGMENT).pop().unwrap()).unwrap();
+    assert_eq!(segment[segment.len() - 16], SegmentVersion::V2 as u8);
 }

@@ -46,10 +46,10 @@ pub(crate) struct ExportOptions {
     query: Option<String>,
     /// Export from this event time on: an age like 3d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix
     /// seconds (default: the oldest row).
-    #[arg(long, visible_alias = "since", alias = "from", value_name = "TIME", value_parser = time::checked)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = time::checked)]
     start: Option<String>,
     /// Export before this event time, in the same formats as --start (default: now).
-    #[arg(long, alias = "to", value_name = "TIME", value_parser = time::checked)]
+    #[arg(long, value_name = "TIME", value_parser = time::checked)]
     end: Option<String>,
     #[arg(long, value_enum, default_value = "otlp")]
     format: Format,

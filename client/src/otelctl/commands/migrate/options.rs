@@ -27,10 +27,10 @@ pub(crate) struct MigrateOptions {
     /// Copy only the series or streams of this selector (default: all series). Loki needs one.
     pub(super) selector: Option<String>,
     /// Copy from this time on: an age like 90d, a day like 2026-01-31, a time like 2026-01-31T12:00:00Z, or unix seconds.
-    #[arg(long, visible_alias = "since", alias = "from", value_name = "TIME", value_parser = time::checked)]
+    #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = time::checked)]
     pub(super) start: String,
     /// Copy before this time, in the same formats as --start.
-    #[arg(long, alias = "to", value_name = "TIME", default_value = "now", value_parser = time::checked)]
+    #[arg(long, value_name = "TIME", default_value = "now", value_parser = time::checked)]
     pub(super) end: String,
     /// Ignore the checkpoint of an interrupted migration, and copy everything again.
     #[arg(long)]

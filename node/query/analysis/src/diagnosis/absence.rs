@@ -132,9 +132,7 @@ fn skipped_calls(period: &Period<'_>, key: &(Operation, Operation)) -> Vec<Point
 pub(super) fn find_silences<'a>(comparison: &Comparison<'a>, services: &mut Services<'a>) {
     let Comparison { window, baseline, .. } = comparison;
     let first_activity = baseline.first_activity();
-    if !window.has_timelines()
-        || baseline.observation.time().end.saturating_sub(first_activity) < ACTIVE_NANOS_MIN
-    {
+    if baseline.observation.time().end.saturating_sub(first_activity) < ACTIVE_NANOS_MIN {
         return;
     }
     let test =

@@ -112,7 +112,7 @@ impl<'a> Reach<'a> {
         affects_parent: fn(&ChildStatistics, &[&ChildStatistics]) -> bool,
     ) -> Self {
         let OperationProfile { spans, children, requests, .. } = &window.profile;
-        // Nodes of version 0.1.0 send no requests.
+        // There are no requests if the spans at which the traces enter their services are missing.
         let is_origin = |operation: &&Operation| {
             subject.includes(operation)
                 && (subject.operation.is_some() || requests.is_empty() || requests.contains_key(operation))

@@ -39,7 +39,7 @@ struct Increase {
     exposure: Exposure,
     now: Count,
     usual: Count,
-    /// The steps of `now`. Nodes of version 0.1.0 send none.
+    /// The steps of `now`.
     points: Vec<Point>,
     /// The number of errors that tend to occur together, in one trace or in one burst.
     cluster_size: f64,

@@ -8,7 +8,7 @@ use super::{
     BURST_TRACES_MIN, Comparison, Evidence, EvidenceKind, LASTING_NANOS_MIN, LASTING_STEPS_MIN, Name,
     Services, growth, repeated_calls,
 };
-use crate::operations::{Callee, OperationProfile, SpanStatistics};
+use crate::operations::{Callee, OperationProfile};
 use crate::timeline::{Sample, Timeline, total};
 use crate::trace::Operation;
 
@@ -34,16 +34,6 @@ impl<'a> Durations<'a> {
     fn of(timeline: &'a Timeline) -> Self {
         Durations { total: timeline.total(), steps: timeline.steps() }
     }
-
-    fn of_self_times(spans: &'a SpanStatistics) -> Self {
-        let durations = Durations::of(&spans.self_times);
-        if durations.total.count == spans.count {
-            return durations;
-        }
-        // Nodes of version 0.1.0 send only these sums.
-        let SpanStatistics { count, self_ms: ms, log_self_ms: logs, .. } = *spans;
-        Durations { total: Sample { count, traces: count, ms, logs, squared_logs: 0.0 }, steps: &[] }
-    }
 }
 
 pub(super) fn compare<'a>(comparison: &Comparison<'a>, services: &mut Services<'a>) {
@@ -65,8 +55,8 @@ fn compare_self_times<'a>(
         pairs.extend(before.map(|before| (key, now, before)));
     }
     for &(key @ (operation, callee), now, before) in &pairs {
-        let durations = Durations::of_self_times(now);
-        let usual = Durations::of_self_times(before);
+        let durations = Durations::of(&now.self_times);
+        let usual = Durations::of(&before.self_times);
         let slowdown =
             find_slowdown(comparison, operation, durations, usual, LASTING_SLOWDOWN_MIN, pairs.len());
         let (kind, subject) = match callee {

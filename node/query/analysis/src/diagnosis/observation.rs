@@ -121,9 +121,4 @@ impl<'a> Period<'a> {
         let firsts = self.services.values().filter_map(|spans| spans.self_times.first());
         firsts.min().unwrap_or(self.observation.time().end)
     }
-
-    /// Returns whether the timelines have all spans. Nodes of version 0.1.0 send none.
-    pub(super) fn has_timelines(&self) -> bool {
-        self.services.values().all(|spans| spans.self_times.total().count == spans.count)
-    }
 }

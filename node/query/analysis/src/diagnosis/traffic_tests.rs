@@ -11,9 +11,9 @@ use oteld_query_testing::START;
 use super::{Evidence, EvidenceKind, MINUTE_NANOS, Observation, PreviousDay, Suspect, rank_services};
 use crate::baseline::{History, MissingSlice};
 use crate::errors::{self, ErrorSource, ErrorsRequest};
-use crate::operations::{self, OperationProfile, OperationsRequest};
+use crate::operations::{self, OperationsRequest};
 use crate::tests::{in_memory, log, run, stream};
-use crate::timeline::{Timeline, steps};
+use crate::timeline::steps;
 
 const SLICE_MINUTES: u64 = 15;
 const DAY_SLICES: usize = 96;
@@ -410,30 +410,4 @@ fn small_baseline_cannot_show_that_failures_are_new() {
         diagnose(&generate(1, 2, &scenario)).len()
     };
     assert_eq!([4.0, 100.0].map(with_baseline), [0, 1]);
-}
-
-/// Removes what nodes of version 0.1.0 do not send.
-fn without_timelines(mut observation: Observation) -> Observation {
-    let OperationProfile { spans, children, requests, .. } = &mut observation.profile;
-    requests.clear();
-    children.values_mut().for_each(|calls| calls.timeline = Timeline::default());
-    for statistics in spans.values_mut() {
-        statistics.self_times = Timeline::default();
-        statistics.failed = Timeline::default();
-    }
-    observation.error_logs.groups.values_mut().for_each(|group| group.timeline = Timeline::default());
-    observation
-}
-
-#[test]
-fn replies_without_timelines_reveal_faults_but_no_silence() {
-    let kinds = |last: Conditions| {
-        let mut slices = generate(1, 5, &|minute, _| if minute < 4 * SLICE_MINUTES { USUAL } else { last });
-        slices[4] = without_timelines(slices[4].clone());
-        let evidence = diagnose(&slices).into_iter().flat_map(|suspect| suspect.evidence);
-        Vec::from_iter(evidence.filter(|of| of.is_anomaly).map(|of| of.kind))
-    };
-    assert_eq!(kinds(USUAL), []);
-    assert_eq!(kinds(Conditions { work_ms: 200.0, ..USUAL }), [EvidenceKind::LocalLatency]);
-    assert!(kinds(Conditions { failure_share: 0.7, ..USUAL }).contains(&EvidenceKind::Failures));
 }

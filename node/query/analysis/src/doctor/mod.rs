@@ -73,8 +73,7 @@ pub enum Fault {
     DroppedSpanEvents,
     DroppedSpanLinks,
     DroppedLogAttributes,
-    /// Two metrics have one name in PromQL. The front derives this fault and the following ones, so that a front of version
-    /// 0.1.0 never has to decode them.
+    /// Two metrics have one name in PromQL. The front derives this fault and the following ones.
     CollidingMetricNames,
     IdsInMetricAttributes,
     /// A histogram of seconds has the default buckets for milliseconds.

@@ -65,7 +65,7 @@ pub struct ErrorGroup {
     pub last_unix_nano: u64,
     /// The latest distinct traces, each with the time of its error, newest first.
     pub examples: Vec<(u64, [u8; 16])>,
-    /// The errors by step, if the request selects only logs. Nodes of version 0.1.0 omit it.
+    /// The errors by step, if the request selects only logs.
     #[serde(default, skip_serializing_if = "Timeline::is_empty")]
     pub(crate) timeline: Timeline,
 }

@@ -53,8 +53,7 @@ impl Writer {
 /// The time that consecutive writers cover. The default stands for points without start times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Extent {
-    /// The start of the first writer, in Unix milliseconds. Version 0.1.0 does not send it.
-    #[serde(default)]
+    /// The start of the first writer, in Unix milliseconds.
     start_ms: i64,
     /// The start time of the first writer.
     first_start_unix_nano: u64,

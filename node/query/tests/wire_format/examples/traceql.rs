@@ -5,8 +5,7 @@ use oteld_query::semi_join::TraceIdsRequest;
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{
-    self, DependenciesRequest, MetricsExecution, MetricsRound, NamesOf, NamesRequest, SearchRequest,
-    ShardSample, TracesRequest,
+    self, MetricsExecution, MetricsRound, NamesOf, NamesRequest, SearchRequest, ShardSample, TracesRequest,
 };
 use oteld_query::{LeafRequest, Limits};
 
@@ -49,7 +48,6 @@ pub(super) fn lookups() -> Vec<Example> {
         ("traceql-operations", names(NamesOf::Operations { service: "cart".into() })),
         ("traceql-attributes", names(attributes)),
         ("traceql-values", names(NamesOf::Values { field: Field::Name, query: errors() })),
-        ("traceql-dependencies", DependenciesRequest { time_unix_nano: TIME }.into()),
         ("semi-join-logs", trace_ids(Signal::Logs, r#"{service_name="cart"} |= "cannot""#)),
         ("semi-join-spans", trace_ids(Signal::Traces, "{ status = error }")),
     ]

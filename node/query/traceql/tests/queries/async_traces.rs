@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanRow, Stream, service_name};
+use oteld_columnar::model::{RequestId, Rows, Shard, Span, SpanRow, Stream};
 use oteld_columnar::scan::{Counter, ScanBudget};
 use oteld_env::Random;
 use oteld_query_foundation::subquery::NewestTraces;
@@ -15,9 +15,8 @@ use oteld_query_testing::{Leaf, START, TestStore, padding, pick, stream};
 use oteld_traceql::ast::Field;
 use oteld_traceql::metrics::Intervals;
 use oteld_traceql::{
-    DependenciesRequest, MetricsExecution, MetricsRound, Name, NamesOf, NamesRequest, SearchRequest,
-    TracesRequest, ValueKind, by_id, collect_traces, dependencies, metrics, names, parse, parse_metrics,
-    search,
+    MetricsExecution, MetricsRound, Name, NamesOf, NamesRequest, SearchRequest, TracesRequest, ValueKind,
+    by_id, collect_traces, metrics, names, parse, parse_metrics, search,
 };
 
 const MINUTE: u64 = 60_000_000_000;
@@ -241,22 +240,6 @@ impl Model<'_> {
         assert_eq!(found, BTreeSet::from_iter(expected), "{} in {time:?}", case.query);
     }
 
-    fn check_dependencies(&self, time: &Range<u64>) {
-        let service = |row: &SpanRow| service_name(&row.stream.resource).to_owned();
-        let mut expected = BTreeMap::new();
-        for trace in self.traces {
-            for row in trace.iter().filter(|row| time.contains(&start(row))) {
-                let near = time.start - 2 * HOUR..time.end + 2 * HOUR;
-                let caller = parent(trace, row).filter(|parent| overlaps(parent, &near)).unwrap_or(row);
-                *expected.entry((service(caller), service(row))).or_default() += 1;
-            }
-        }
-        expected.retain(|(caller, callee), _| caller != callee);
-        let request = DependenciesRequest { time_unix_nano: time.clone() };
-        let found = dependencies::merge(replies(self.store, dependencies::leaf, &request)).unwrap();
-        assert_eq!(found.calls, expected, "{time:?}");
-    }
-
     /// Checks each query on a random range, and on the two parts of that range.
     fn check(&self, random: &Random) {
         for case in CASES {
@@ -268,7 +251,6 @@ impl Model<'_> {
                 self.check_count(case, time);
                 self.check_tag_values(case, time);
                 self.check_semi_join(case, time);
-                self.check_dependencies(time);
             }
         }
     }

@@ -18,9 +18,8 @@ use oteld_traceql::ast::{AttributeScope, Spanset};
 use oteld_traceql::metrics::Intervals;
 use oteld_traceql::parser::parse_field;
 use oteld_traceql::{
-    DependenciesRequest, MetricsExecution, MetricsRound, Name, NamesOf, NamesRequest, SearchReply,
-    SearchRequest, TracesRequest, ValueKind, by_id, dependencies, metrics, names, parse, parse_metrics,
-    search, series,
+    MetricsExecution, MetricsRound, Name, NamesOf, NamesRequest, SearchReply, SearchRequest, TracesRequest,
+    ValueKind, by_id, metrics, names, parse, parse_metrics, search, series,
 };
 use proptest::prelude::*;
 
@@ -386,20 +385,6 @@ fn services_and_operations_are_listed() {
     let operations = ["GET /", "POST /buy"].map(|name| Name::Operation { name: name.into(), kind: 2 });
     assert_eq!(names_of(NamesOf::Operations { service: "shop".into() }), operations);
     assert_eq!(names_of(NamesOf::Operations { service: "missing".into() }), []);
-}
-
-#[test]
-fn calls_between_services_are_counted() {
-    let mut spans = vec![span(1, 1, 0, "web", "a", 1..9)];
-    spans.extend((2..5).map(|id| span(1, id, 1, "db", "b", 2..3)));
-    spans.push(span(1, 5, 2, "db", "within the service", 2..3));
-    spans.push(span(2, 1, 0, "web", "of another trace", 1..2));
-    spans.push(span(2, 2, 9, "db", "its parent is not stored", 1..2));
-    let request = DependenciesRequest { time_unix_nano: EVER };
-    let reply = || run_leaf(dependencies::leaf, &row_set(spans.clone()), &request).unwrap();
-    let pair = ("web".to_owned(), "db".to_owned());
-    assert_eq!(reply().calls, [(pair.clone(), 3)].into());
-    assert_eq!(dependencies::merge(vec![reply(), reply()]).unwrap().calls, [(pair, 6)].into());
 }
 
 #[test]

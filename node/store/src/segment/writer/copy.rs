@@ -80,9 +80,7 @@ impl Segment {
         let indices: Vec<usize> = groups.iter().map(|(_, index)| *index).collect();
         let mut source = CopySource::open(self, &indices).map_err(CopyError::Read)?;
         let SegmentInfo { signal, window, .. } = *self.info();
-        let writer = SegmentWriter::create(disk, path, signal, window).map_err(CopyError::Write)?;
-        // The cluster may not support a later version yet.
-        let mut writer = writer.with_version(self.directory.version());
+        let mut writer = SegmentWriter::create(disk, path, signal, window).map_err(CopyError::Write)?;
         if self.is_compressed() {
             writer.enable_compression();
         }
