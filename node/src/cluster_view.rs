@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, ShardMap};
-use oteld_cluster::state::ClusterState;
+use oteld_cluster::state::{ClusterState, SkippedRelease};
 use oteld_columnar::model::{Split, Splits, Tenant};
 use oteld_env::Env;
 use oteld_rpc::node::Refusal;
@@ -81,13 +81,19 @@ impl ClusterView {
         self.state.borrow().cluster
     }
 
-    /// Returns whether the shards have been assigned to nodes.
-    pub fn has_shards(&self) -> bool {
-        !self.state.borrow().shards.is_empty()
+    /// See [`ClusterState::check_release`].
+    pub fn check_release(&self) -> Result<(), SkippedRelease> {
+        self.state.borrow().check_release()
     }
 
-    /// The rules that map a tenant's rows to shards; `None` until shards have been assigned to nodes.
+    /// Returns whether the shards have been assigned to nodes, and this node may use them.
+    pub fn has_shards(&self) -> bool {
+        self.check_release().is_ok() && !self.state.borrow().shards.is_empty()
+    }
+
+    /// The rules that map a tenant's rows to shards; `None` until [`Self::has_shards`].
     pub fn splits(&self, tenant: &Tenant) -> Option<Splits> {
+        self.check_release().ok()?;
         splits(&self.state.borrow(), tenant)
     }
 

@@ -1,5 +1,6 @@
 //! Whether a node is ready to serve, and the reasons why it may not be.
 
+use oteld_cluster::state::SkippedRelease;
 use thiserror::Error;
 
 /// Readiness of a node: `Ok` if it is ready to serve.
@@ -14,6 +15,8 @@ pub enum NotReady {
     NoCluster,
     #[error("waiting for the meta group to form or become reachable; no response from {unreachable}")]
     NoClusterOrPeers { unreachable: String },
+    #[error(transparent)]
+    SkippedRelease(SkippedRelease),
     /// The store cannot join the cluster, or has lost data.
     #[error("{reason}")]
     Store { reason: String },

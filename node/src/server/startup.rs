@@ -45,11 +45,7 @@ pub(super) struct Startup {
 impl Startup {
     pub(super) async fn run(self) {
         let stop = self.stop.clone();
-        if self.config.has(Role::Meta) {
-            let client = MoveClient { view: self.view.clone(), connections: self.peers.clone() };
-            let driver = Driver { env: self.env.clone(), meta: self.meta.clone(), client };
-            self.env.tasks.spawn(stop.clone().run_until_cancelled_owned(driver.run()));
-        } else if self.config.node.roles.contains(&Role::Meta) {
+        if !self.config.has(Role::Meta) && self.config.node.roles.contains(&Role::Meta) {
             info!("running without the meta role: this node is not listed in `meta.members`");
         }
         stop.run_until_cancelled(self.join()).await;
@@ -58,6 +54,14 @@ impl Startup {
     async fn join(self) {
         let changes = self.view.changes();
         let Some(cluster) = self.wait_for_cluster().await else { return };
+        if self.wait_for_feature_level().await.is_none() {
+            return;
+        }
+        if self.config.has(Role::Meta) {
+            let client = MoveClient { view: self.view.clone(), connections: self.peers.clone() };
+            let driver = Driver { env: self.env.clone(), meta: self.meta.clone(), client };
+            self.env.tasks.spawn(self.stop.clone().run_until_cancelled_owned(driver.run()));
+        }
         if let Some(store) = &self.store {
             let dir = &self.config.node.data_dir;
             let joined = join::join(
@@ -130,6 +134,20 @@ impl Startup {
                 formed = changes.wait_for(|state| state.cluster.is_some()) => return formed.ok()?.cluster,
                 changed = unreachable.changed() => changed.ok()?,
             }
+        }
+    }
+
+    /// If a release was skipped, waits until all nodes are upgraded. Returns `None` if the node stops first.
+    async fn wait_for_feature_level(&self) -> Option<()> {
+        let mut changes = self.view.changes();
+        loop {
+            let Err(skipped) = changes.borrow_and_update().check_release() else { return Some(()) };
+            let reason = NotReady::SkippedRelease(skipped);
+            if self.ready.borrow().as_ref().err() != Some(&reason) {
+                warn!(reason = reason.to_string(), "this node is not ready");
+            }
+            self.set_readiness(Err(reason));
+            changes.changed().await.ok()?;
         }
     }
 

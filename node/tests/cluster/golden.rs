@@ -7,10 +7,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use oteld_cluster::checked_file;
+use oteld_cluster::state::{ClusterState, FEATURE_LEVEL};
+use oteld_env::RealDisk;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ctl::{has_otelctl, segment_files, single_node};
+use crate::ctl::{launch_node, segment_files, single_node, until_ready};
+use crate::ports::free_ports;
 use crate::process::{Process, until};
 use crate::send::{Front, Way, logs, metrics, spans};
 use crate::unexpected::Unexpected;
@@ -45,7 +49,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Starts the node whose files are in `dir`.
-async fn start(dir: &Path) -> (Process, Front) {
+async fn start(dir: &Path, more_settings: &[&str]) -> (Process, Front) {
     let settings = [
         &format!("object_store.url=file://{}", dir.join("bucket").display()),
         "object_store.cache_bytes_max=0",
@@ -54,7 +58,7 @@ async fn start(dir: &Path) -> (Process, Front) {
         "rollups.interval=1s",
         "meta.shards=2",
     ];
-    single_node(&dir.join("node"), &settings).await
+    single_node(&dir.join("node"), &[&settings[..], more_settings].concat()).await
 }
 
 /// Returns the arguments that name the backup in `dir` and its key.
@@ -107,15 +111,12 @@ fn check_newer_settings(front: &Front) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_and_backups_of_every_release_are_read() {
-    if !has_otelctl() {
-        return;
-    }
     let releases = Vec::from_iter(folder().read_dir().unwrap().map(|entry| entry.unwrap().path()));
     assert!(!releases.is_empty());
     for release in releases {
         let dir = TempDir::new().unwrap();
         copy(&release, dir.path());
-        let (_process, front) = start(dir.path()).await;
+        let (_process, front) = start(dir.path(), &[]).await;
         check(&front).await;
         until_value(&front, "loki", "count_over_time({service_name=\"unflushed\"}[1d])", json!("1")).await;
 
@@ -128,6 +129,45 @@ async fn the_data_and_backups_of_every_release_are_read() {
     }
 }
 
+/// A front that has the metadata of the first release restarts before the node that holds the feature level back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipping_a_release_needs_a_full_stop_and_loses_nothing() {
+    const REASON: [&str; 3] = ["a release was skipped", "stop all nodes", "waiting for node-1"];
+    let dir = TempDir::new().unwrap();
+    copy(&folder().join("0.1.0"), dir.path());
+    let [port] = free_ports();
+    let address = format!("127.0.0.1:{port}");
+    let disk = RealDisk::new();
+    let saved = checked_file::read(&disk, &dir.path().join("node/meta/state")).unwrap().unwrap();
+    let mut state = ClusterState::decode(&saved).unwrap();
+    state.nodes.values_mut().for_each(|node| node.address.clone_from(&address));
+    fs::create_dir_all(dir.path().join("front/meta")).unwrap();
+    checked_file::write(&disk, &dir.path().join("front/meta/state"), &state.encode()).unwrap();
+    let members = format!("meta.members=node-1={address}");
+    let settings = ["node.name=front", "node.roles=front", &members];
+    let (process, front) = launch_node(&[], &dir.path().join("front"), &settings);
+
+    let names_the_reason = |text: &str| REASON.iter().all(|part| text.contains(part));
+    until("the front says why it is not ready", async || {
+        let response = front.http.get(format!("{}/readyz", front.query)).send().await;
+        let text = response.map_err(|error| format!("{error}: {}", process.output()))?.text().await.unwrap();
+        names_the_reason(&text).then_some(()).ok_or(text.into())
+    })
+    .await;
+    assert!(names_the_reason(&process.output()), "{}", process.output());
+    let line = logs("early", [(START, "refused".to_owned())]);
+    let write = front.send(&line, Way::HttpJson).await.unwrap_err();
+    let query = value(&front, "prometheus", "load").await.unwrap_err();
+    assert!(names_the_reason(&write.to_string()) && names_the_reason(&query.to_string()), "{write}\n{query}");
+    front.expect_ctl("cluster status", 2, &REASON);
+
+    let _node = start(dir.path(), &[&format!("listen.node={address}")]).await;
+    until_ready(&process, &front).await;
+    check(&front).await;
+    until_value(&front, "loki", "count_over_time({service_name=\"unflushed\"}[1d])", json!("1")).await;
+    front.expect_ctl("cluster status", 0, &[&format!("Feature level: {FEATURE_LEVEL}")]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "adds golden files"]
 async fn write_files_of_this_version() {
@@ -135,7 +175,7 @@ async fn write_files_of_this_version() {
     assert!(!target.exists(), "{} exists, and the files of a release must not change", target.display());
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
-    let (process, front) = start(dir).await;
+    let (process, front) = start(dir, &[]).await;
     write_settings(&front, dir);
 
     // These rows move to the object store.
@@ -144,7 +184,7 @@ async fn write_files_of_this_version() {
     front.store(&spans("shop", 7, [(1, START), (2, START + SECOND)]), Way::Grpc).await;
     let points = (1..=3).map(|hour| (START + hour * 1800 * SECOND, hour as f64));
     front.store(&metrics("shop", "load", false, points), Way::Grpc).await;
-    let range = "--from 2025-01-01T00:00:00Z --to 2025-01-02T00:00:00Z";
+    let range = "--start 2025-01-01T00:00:00Z --end 2025-01-02T00:00:00Z";
     front.expect_ctl(&format!("delete logs {{service_name=\"shop\"}}|=\"password\" {range} --yes"), 0, &[]);
     until("the day has rollups", async || {
         front.digest().await;

@@ -140,6 +140,9 @@ impl Replicator {
         &self,
         request: WriteRequest,
     ) -> Result<BTreeMap<Vec<ReplicaId>, ReplicaSetWrite>, WriteError> {
+        self.view
+            .check_release()
+            .map_err(|skipped| WriteError::Unavailable { reason: skipped.to_string() })?;
         let unplaced = || WriteError::Unavailable {
             reason: "the cluster has not placed its shards yet: not enough storage nodes have joined".into(),
         };
