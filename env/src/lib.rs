@@ -74,8 +74,18 @@ impl Env {
     }
 
     /// Creates the environment of a simulated node, on turmoil's network.
+    ///
+    /// # Panics
+    /// In a build without `--cfg tokio_unstable`, in which turmoil neither seeds the order of tasks nor reports their panics.
     #[cfg(feature = "simulation")]
+    #[allow(unexpected_cfgs, reason = "the flag belongs to tokio")]
     pub fn simulated(clock: Clock, random: Random, disk: Arc<dyn Disk>, tasks: Tasks) -> Self {
+        if cfg!(not(tokio_unstable)) {
+            panic!(
+                "cannot run a simulation: this build lacks `--cfg tokio_unstable`; build in the repository, and add that \
+                 flag to RUSTFLAGS if the variable is set"
+            );
+        }
         let (objects, stages) = Default::default();
         Env { clock, random, disk, objects, net: Net::Turmoil, peer_tls: None, tasks, stages }
     }

@@ -8,6 +8,16 @@ use tikv_jemalloc_ctl::raw;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// The options that jemalloc reads before `main`. The variable `MALLOC_CONF` overrides them.
+///
+/// For `/debug/pprof/heap`, it records the stack of one allocation per 2 MiB. It has one arena per CPU instead of four,
+/// because only the threads of an arena reuse its freed pages, and tasks move between threads.
+// SAFETY: jemalloc declares this symbol as a weak pointer to a NUL-terminated string, which it only reads.
+#[expect(unsafe_code, reason = "only a symbol can set these options")]
+#[cfg_attr(target_vendor = "apple", unsafe(export_name = "_rjem_malloc_conf"))]
+#[cfg_attr(not(target_vendor = "apple"), unsafe(export_name = "malloc_conf"))]
+static ALLOCATOR_OPTIONS: &[u8; 44] = b"prof:true,lg_prof_sample:21,narenas_ratio:1\0";
+
 /// How long jemalloc keeps freed pages for reuse, in milliseconds. With its default of 10 s, a flushed memtable stays
 /// resident beside the next two.
 const DIRTY_DECAY_MS: isize = 2000;

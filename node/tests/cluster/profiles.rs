@@ -1,13 +1,14 @@
 //! Tests the CPU and heap profiles of a real process.
 
 use std::io::Read;
+use std::process::Command;
 
 use flate2::read::GzDecoder;
 use prost::Message;
 use tempfile::TempDir;
 
 use crate::ctl::single_node;
-use crate::process::until;
+use crate::process::{oteld, until};
 use crate::send::{Front, Way, logs, now};
 use crate::unexpected::Unexpected;
 
@@ -58,4 +59,16 @@ async fn profiles_name_the_functions_that_use_time_and_memory() {
         expect_function(&front, "heap", "oteld_columnar::").await
     })
     .await;
+}
+
+/// Options from the environment of the build would be missing after `cargo install --git`.
+#[test]
+fn allocator_takes_its_options_from_the_source() {
+    let variables = ["MALLOC_CONF", "_RJEM_MALLOC_CONF"].map(|name| (name, "confirm_conf:true"));
+    let output = Command::new(oteld()).arg("--version").envs(variables).output().unwrap();
+    let report = String::from_utf8(output.stderr).unwrap();
+    let of_symbol = report.split("malloc_conf #").find(|source| source.starts_with('2')).expect(&report);
+    for option in ["prof:true", "lg_prof_sample:21", "narenas_ratio:1"] {
+        assert!(of_symbol.contains(&format!("Set conf value: {option}")), "{report}");
+    }
 }

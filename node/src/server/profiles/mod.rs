@@ -1,6 +1,6 @@
 //! CPU and heap profiles at `/debug/pprof`, in the format of `go tool pprof`.
 //!
-//! pprof-rs samples the CPU, and jemalloc samples allocations (`.cargo/config.toml`). Their own encoders would add a
+//! pprof-rs samples the CPU, and jemalloc samples allocations (`main.rs` enables that). Their own encoders would add a
 //! second protobuf library, or remove prost's recursion limit from the whole binary.
 
 mod encoding;
