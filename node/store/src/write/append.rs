@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use oteld_columnar::batch::{Batch, FormatError};
 use oteld_columnar::model::{AppliedBodies, RequestId, Signal, Window};
+use oteld_types::tombstone::Tombstones;
 use tokio::sync::{oneshot, watch};
 
 use crate::engine::Engine;
@@ -164,6 +165,7 @@ impl Engine {
                 }
             }
         }
+        let tombstones = (accepted.len() < batch.parts().len()).then(|| state.tombstones.clone());
         drop(state);
 
         // Duplicates need no write, so they succeed even during a stall. On rejection, dropping the
@@ -176,8 +178,15 @@ impl Engine {
             return Err(AppendError::Busy { reason });
         }
 
+        // The WAL stores whole batches, but erasure learns only of the parts that reach the memtable.
+        let mut batch = batch.clone();
+        if tombstones.is_some_and(|tombstones| may_have_other_deleted_rows(&batch, &accepted, &tombstones)) {
+            batch = batch.select(&accepted).map_err(|error| AppendError::Format(error.to_string()))?;
+            accepted = (0..batch.parts().len()).collect();
+        }
+
         let (reply, receiver) = oneshot::channel();
-        slot.send(Command::Append(QueuedAppend { batch: batch.clone(), accepted, reservation, reply, room }));
+        slot.send(Command::Append(QueuedAppend { batch, accepted, reservation, reply, room }));
         round.reply = Some(receiver);
         Ok(round)
     }
@@ -242,6 +251,17 @@ impl Engine {
         let units = (bytes as u64).div_ceil(1024).clamp(1, queue_units_max(self.options.wal_queue_bytes_max));
         units as u32
     }
+}
+
+/// Returns whether a deletion request covers times of a part that is not among the `accepted` ones.
+fn may_have_other_deleted_rows(batch: &Batch, accepted: &[usize], tombstones: &Tombstones) -> bool {
+    let accepted = BTreeSet::from_iter(accepted);
+    let mut others = batch.parts().iter().enumerate().filter(|(index, _)| !accepted.contains(index));
+    others.any(|(_, part)| {
+        let times = part.min_time_unix_nano..part.max_time_unix_nano.saturating_add(1);
+        let mut covering = tombstones.covering(&part.tenant.0, batch.signal(), times);
+        covering.any(|(tombstone, _)| tombstone.deletion.is_request() && tombstone.lift.is_none())
+    })
 }
 
 /// Returns the delay of an append, given the bytes in all memtables and the size of a full one.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
+use oteld_columnar::batch::Batch;
 use oteld_columnar::model::tombstone::{Deletion, Lift, Tombstone, Tombstones};
 use oteld_columnar::model::{RequestId, Rows, Series, Shard, Signal, Span, SpanRow, Tenant, Window};
 use oteld_columnar::scan::{
@@ -224,6 +225,28 @@ async fn erasure_waits_for_pinned_files_and_repeats_for_late_rows() {
         assert!(!disk_has(&world, "wal", "leaked") && !disk_has(&world, "segments", "leaked"));
         world.check(&store.pin());
     }
+}
+
+#[tokio::test]
+async fn erased_rows_do_not_return_to_the_wal_in_the_batch_of_other_rows() {
+    let mut world = World::new(7203);
+    let store = world.open().await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+    delete(&mut world, &store, &tombstones).await;
+    erase(&store).await;
+
+    let [leaked, other] = ["leaked", "default"].map(|tenant| Request {
+        tenant: Tenant::new(tenant),
+        ..Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS)
+    });
+    let batch = Batch::encode(Signal::Logs, [leaked.part_rows(|_| true), other.part_rows(|_| true)].concat());
+    let admitted = (0..batch.parts().len()).filter(|part| batch.parts()[*part].tenant == other.tenant);
+    store.append(&batch, &Vec::from_iter(admitted)).await.unwrap();
+    world.hold(&other);
+    erase(&store).await;
+    assert!(!disk_has(&world, "wal", "leaked"));
+    world.check(&store.pin());
 }
 
 #[tokio::test]
