@@ -68,7 +68,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
 
     let objects = options.tiering.as_ref().map(|tiering| tiering.objects.clone());
     let home = SegmentContext::new(disk.clone(), options.segment_cache_bytes_max, objects);
-    home.faults.0.lock().clone_from(&current.object_faults);
+    *home.faults.0.lock() = current.faults();
     let (segments, first_free) = open_segments(&home, options, &current)?;
 
     // Rebuild the memtable, the log index and the cursors from the WAL. The manifest's record of synced

@@ -67,6 +67,8 @@ fn check_formats(header: &[u8]) -> Result<(), IncompatibleFormat> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use bytes::Bytes;
     use oteld_columnar::model::{Shard, Signal, Tenant};
     use oteld_types::{LogPosition, LogPrefix, ReplicaId};
@@ -76,6 +78,7 @@ mod tests {
     use crate::manifest::floors::Floors;
     use crate::manifest::log_gaps::{InstallOrigin, InstallRecord, LogGaps, Source};
     use crate::manifest::{BootRecord, FenceEntry};
+    use crate::segment::ObjectFault;
 
     fn floors() -> Floors {
         let own = [(Signal::Logs, [(Tenant::default(), 9)].into())].into();
@@ -104,6 +107,17 @@ mod tests {
     #[test]
     fn a_manifest_round_trips() {
         assert_eq!(decode(6, &encode(6, &manifest())), Ok(manifest()));
+    }
+
+    #[test]
+    fn archived_objects_are_kept_apart_from_the_faults_that_the_previous_release_reads() {
+        let faults = [("a", ObjectFault::Archived), ("b", ObjectFault::Missing)];
+        let faults = BTreeMap::from(faults.map(|(name, fault)| (name.to_owned(), fault)));
+        let mut written = manifest();
+        written.set_faults(faults.clone());
+        let read = decode(6, &encode(6, &written)).unwrap();
+        assert_eq!(read.faults(), faults);
+        assert!(read.object_faults.keys().eq(["b"]));
     }
 
     #[test]

@@ -88,6 +88,9 @@ pub(crate) struct Manifest {
     pub lost: Option<String>,
     /// The referenced objects that are known to be missing or corrupt, by name.
     pub object_faults: BTreeMap<String, ObjectFault>,
+    /// Those that are known to be archived. Version 0.2.0 ignores this field, but would reject that fault in the other.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub archived_objects: BTreeSet<String>,
 }
 
 impl Manifest {
@@ -112,7 +115,20 @@ impl Manifest {
             dropped: DroppedShards::default(),
             lost: None,
             object_faults: BTreeMap::new(),
+            archived_objects: BTreeSet::new(),
         }
+    }
+
+    /// Returns the known faults of the referenced objects, by name.
+    pub(crate) fn faults(&self) -> BTreeMap<String, ObjectFault> {
+        let archived = self.archived_objects.iter().map(|name| (name.clone(), ObjectFault::Archived));
+        self.object_faults.clone().into_iter().chain(archived).collect()
+    }
+
+    pub(crate) fn set_faults(&mut self, mut faults: BTreeMap<String, ObjectFault>) {
+        let archived = faults.extract_if(.., |_, fault| *fault == ObjectFault::Archived);
+        self.archived_objects = archived.map(|(name, _)| name).collect();
+        self.object_faults = faults;
     }
 
     /// Returns the most recent boot (process run), or `None` for a new store.

@@ -11,6 +11,7 @@ use super::objects::{LIST_OBJECTS, failed};
 use super::shards_of;
 use crate::engine::Engine;
 use crate::error::StoreError;
+use crate::manifest::Manifest;
 use crate::segment::ObjectFault;
 use crate::segment::open::OpenSegment;
 
@@ -73,17 +74,14 @@ impl Engine {
                 self.home.faults.0.lock().remove(&name);
             }
         }
-        // An archived object is not lost, and the previous release could not open a manifest that names this fault.
-        faults.retain(|_, fault| *fault != ObjectFault::Archived);
-        if self.manifest.lock().await.current().object_faults == faults {
+        if self.manifest.lock().await.current().faults() == faults {
             return Ok(());
         }
-        self.commit(
-            move |manifest| std::mem::replace(&mut manifest.object_faults, faults) != manifest.object_faults,
-            |_| (),
-        )
-        .await
-        .map(drop)
+        let change = move |manifest: &mut Manifest| {
+            manifest.set_faults(faults);
+            true
+        };
+        self.commit(change, |_| ()).await.map(drop)
     }
 
     /// Removes the segments of lost objects; see [`crate::Store::forget_objects`].
