@@ -92,9 +92,10 @@ impl DayProgress {
         let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
             DayState::Current => self.has_changed,
             DayState::Unflushed => true,
-            DayState::Outdated(_) | DayState::Inconsistent { .. } | DayState::Deleted(_) => {
-                self.has_changed || self.built.get(resolution) != Some(state)
-            }
+            DayState::Outdated(_)
+            | DayState::Inconsistent { .. }
+            | DayState::Resent(_)
+            | DayState::Deleted(_) => self.has_changed || self.built.get(resolution) != Some(state),
         };
         let due: Vec<Resolution> = states.iter().filter(is_due).map(|(resolution, _)| *resolution).collect();
         if due.is_empty() {
@@ -193,7 +194,9 @@ impl RollupWriter {
                 return outcome.map(|()| !progress.iter().any(is_pending));
             };
             attempted.insert(day);
-            match self.build_day(tenant, day, &resolutions).await {
+            // The clock of a storage node may be ahead.
+            let started_unix_nano = self.data.now_unix_nanos().max(coverage.deduplicated_unix_nano(day));
+            match self.build_day(tenant, day, &resolutions, started_unix_nano).await {
                 Ok(()) => {
                     let has_changed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
                     progress.insert(
@@ -213,6 +216,7 @@ impl RollupWriter {
         tenant: &Tenant,
         day: Day,
         resolutions: &[Resolution],
+        started_unix_nano: u64,
     ) -> Result<(), QueryError> {
         let started = Instant::now();
         let mut total = NewBlocks::default();
@@ -242,7 +246,7 @@ impl RollupWriter {
         let request = CoverageRequest { days: day..Day(day.0 + 1), resolutions: resolutions.to_vec() };
         let coverage = self.data.query(tenant, request).await?;
         for &resolution in resolutions {
-            let rows = coverage.checkpoint_rows(tenant, resolution, day, &total);
+            let rows = coverage.checkpoint_rows(tenant, resolution, day, &total, started_unix_nano);
             if !rows.is_empty() {
                 self.data.write(&rollup_tenant(tenant, resolution), Rows::Metrics(rows), 0).await?;
             }

@@ -305,6 +305,12 @@ pub trait ScanMetadata: Send + Sync {
         Ok(None)
     }
 
+    /// Returns the latest time at which the segments in scope got rows that a merge has then deduplicated, in Unix nanoseconds
+    /// of this node's clock; 0 if there are none. Such a row may have replaced a value, which [`Self::flushed_rows`] does not show.
+    fn deduplicated_unix_nano(&self, _: Signal, _: &ScanScope, _: &ScanBudget) -> u64 {
+        0
+    }
+
     /// Returns the event time, in Unix nanoseconds, before which the rows of `tenant` have expired.
     fn retention_floor(&self, _signal: Signal, _tenant: &Tenant) -> u64 {
         0

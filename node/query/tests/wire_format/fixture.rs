@@ -56,7 +56,7 @@ impl Fixture {
         let owner = Tenant::default();
         let resolution = Resolution::Hour;
         let blocks = self.reply(&build_request());
-        let mut rows = self.reply(&coverage_request()).checkpoint_rows(&owner, resolution, day(), &blocks);
+        let mut rows = self.reply(&coverage_request()).checkpoint_rows(&owner, resolution, day(), &blocks, 1);
         rows.extend(blocks.rows(&owner, resolution).map(|(row, _)| row));
         self.append(rollup_tenant(&owner, resolution), Rows::Metrics(rows)).await;
     }

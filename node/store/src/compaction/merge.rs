@@ -118,9 +118,16 @@ fn write_file(
     let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
     let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
     let may_have_duplicates = inputs.iter().any(|input| input.open.meta.may_have_duplicates);
+    let input_rows: u64 = inputs.iter().map(|input| input.open.meta.info.rows).sum();
+    let deduplicated_unix_nano = if info.signal == Signal::Metrics && info.rows < input_rows {
+        added
+    } else {
+        inputs.iter().map(|input| input.open.meta.deduplicated_unix_nano).max().unwrap_or_default()
+    };
     engine
         .adopt(
             SegmentMeta {
+                deduplicated_unix_nano,
                 may_have_duplicates,
                 purged,
                 ..SegmentMeta::new(target.id, target.level, info, added)

@@ -150,6 +150,11 @@ impl ScanMetadata for Pin {
         Ok(Some(rows))
     }
 
+    fn deduplicated_unix_nano(&self, signal: Signal, scope: &ScanScope, budget: &ScanBudget) -> u64 {
+        let sources = self.sources_without_parts(signal, scope, budget);
+        sources.segments.iter().map(|segment| segment.meta.deduplicated_unix_nano).max().unwrap_or(0)
+    }
+
     fn retention_floor(&self, signal: Signal, tenant: &Tenant) -> u64 {
         self.floor(signal, tenant)
     }

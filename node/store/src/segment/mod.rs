@@ -168,6 +168,9 @@ pub(crate) struct SegmentMeta {
     pub summary: SegmentSummary,
     /// When the newest rows of this segment were added to the store. Compaction preserves the value.
     pub added_unix_nano: u64,
+    /// The `added_unix_nano` of the last merge of metrics that produced fewer rows than it read; 0 if there was none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub deduplicated_unix_nano: u64,
     /// Whether this segment or one of its compaction inputs was installed next to other rows of its shards, so that other
     /// segments may have the same rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -193,6 +196,7 @@ impl SegmentMeta {
             info,
             summary,
             added_unix_nano,
+            deduplicated_unix_nano: 0,
             may_have_duplicates: false,
             purged,
             tiered: None,

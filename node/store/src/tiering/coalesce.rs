@@ -68,7 +68,10 @@ impl Engine {
         unfinished.finish();
         let added_unix_nano = segments.iter().map(|segment| segment.meta.added_unix_nano).max();
         let added_unix_nano = added_unix_nano.unwrap_or_default();
-        let mut meta = SegmentMeta { id, added_unix_nano, ..segments[0].meta.clone() };
+        let deduplicated = segments.iter().map(|segment| segment.meta.deduplicated_unix_nano).max();
+        let deduplicated_unix_nano = deduplicated.unwrap_or_default();
+        let mut meta =
+            SegmentMeta { id, added_unix_nano, deduplicated_unix_nano, ..segments[0].meta.clone() };
         if let Some(tiered) = &mut meta.tiered {
             (tiered.file, tiered.shared_for) = (id, Some(shards_of(segments, dropped)));
         }

@@ -366,7 +366,14 @@ impl TieringPass {
         let level = inputs().map(|meta| meta.level).max().unwrap_or_default();
         let added_unix_nano = inputs().map(|meta| meta.added_unix_nano).max().unwrap_or_default();
         let meta = SegmentMeta::new(id, level, file.info().clone(), added_unix_nano);
-        SegmentMeta { summary: SegmentSummary::of(file), tiered: Some(tiered), ..meta }
+        let deduplicated_unix_nano =
+            inputs().map(|meta| meta.deduplicated_unix_nano).max().unwrap_or_default();
+        SegmentMeta {
+            summary: SegmentSummary::of(file),
+            deduplicated_unix_nano,
+            tiered: Some(tiered),
+            ..meta
+        }
     }
 }
 

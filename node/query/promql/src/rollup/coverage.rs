@@ -2,7 +2,10 @@
 //!
 //! A day's *checkpoint* has the number of distinct points that each window had when it was rolled up. Points are only
 //! added, and segments hold at least one copy of each. If they hold exactly that many rows, no point has arrived since.
-//! The test needs no clock, and gives the same answer on any replica and after a restore.
+//! That test needs no clock, and gives the same answer on any replica and after a restore.
+//!
+//! A point that is sent again with a greater value leaves the number unchanged once a merge has removed the other copy. Segments
+//! therefore record when they got such rows, and the checkpoint has the time at which its build began.
 //!
 //! The checkpoint also has the number of blocks. They are in other shards and pages, so they can be lost without it
 //! (`docs/design/derived-data.md`).
@@ -30,7 +33,8 @@ use super::{Day, NewBlocks, rollup_tenant, time_unix_nano};
 const SCOPE: &str = "oteld.rollups";
 pub(super) const METRIC: &str = "oteld_rollup_checkpoint";
 
-/// The offset of the checkpoint's point that holds the number of blocks. The points of the windows precede it.
+/// The offset of the checkpoint's point that holds the number of blocks, and has the time of the build as its start time. The
+/// points of the windows precede it.
 const BLOCKS_OFFSET_NANOS: u64 = Day::WINDOWS;
 /// The offset of the point that holds the digest of the tombstones. It is absent if the day never had any.
 const DELETIONS_OFFSET_NANOS: u64 = BLOCKS_OFFSET_NANOS + 1;
@@ -61,6 +65,12 @@ pub struct Coverage {
     /// The digest of the tombstones of each day that has any: according to the checkpoints, and now.
     expected_deletions: BTreeMap<(Resolution, Day), Revised>,
     deletions: BTreeMap<Day, u64>,
+    /// When each window last got rows that were then deduplicated, in Unix nanoseconds. Never 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    deduplicated: BTreeMap<Window, u64>,
+    /// The time up to which the rollups reflect such rows, according to the checkpoints. Never 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    built: BTreeMap<(Resolution, Day), u64>,
 }
 
 /// A revision, followed by a number that can decrease: a rebuild does not replace lost blocks that were superseded, and deletions
@@ -101,6 +111,8 @@ pub enum DayState {
     Outdated(u64),
     /// The stored blocks are not those that the checkpoint counted. A build may succeed once either number changes.
     Inconsistent { blocks: u64, raw_rows: u64 },
+    /// Points were sent again after the last build, possibly with other values. Has the time of the latest, in Unix nanoseconds.
+    Resent(u64),
     /// Points were deleted after the last build. Has the digest of the day's tombstones.
     Deleted(u64),
 }
@@ -118,6 +130,12 @@ impl Merge for Coverage {
         }
         other.deletions.into_iter().for_each(|(day, digest)| keep_max(&mut self.deletions, day, digest));
         other.blocks.into_iter().for_each(|(key, more)| *self.blocks.entry(key).or_default() += more);
+        for (window, time) in other.deduplicated {
+            keep_max(&mut self.deduplicated, window, time);
+        }
+        for (key, time) in other.built {
+            keep_max(&mut self.built, key, time);
+        }
     }
 }
 
@@ -212,11 +230,22 @@ impl Coverage {
             DayState::Deleted(digest)
         } else if self.has_checkpoint(resolution, day) && !self.is_consistent(resolution, day) {
             DayState::Inconsistent { blocks: self.block_count(resolution, day), raw_rows }
-        } else if day.each_window().all(|window| self.covers_segments(resolution, window)) {
-            DayState::Current
-        } else {
+        } else if !day.each_window().all(|window| self.covers_segments(resolution, window)) {
             DayState::Outdated(raw_rows)
+        } else if day.each_window().any(|window| self.has_resent_points(resolution, window)) {
+            DayState::Resent(self.deduplicated_unix_nano(day))
+        } else {
+            DayState::Current
         }
+    }
+
+    /// Returns when a day last got rows that were then deduplicated, by the clock of a storage node; 0 if it has none.
+    pub fn deduplicated_unix_nano(&self, day: Day) -> u64 {
+        self.deduplicated.range(day.windows()).map(|(_, time)| *time).max().unwrap_or(0)
+    }
+
+    fn has_resent_points(&self, resolution: Resolution, window: Window) -> bool {
+        self.deduplicated.get(&window) > self.built.get(&(resolution, Day::of(window)))
     }
 
     /// Returns whether the rollups of a window cover all of its raw points.
@@ -224,6 +253,7 @@ impl Coverage {
         !self.has_raw(window)
             || self.covers_segments(resolution, window)
                 && !self.is_unflushed(window)
+                && !self.has_resent_points(resolution, window)
                 && self.is_consistent(resolution, Day::of(window))
     }
 
@@ -240,7 +270,7 @@ impl Coverage {
     }
 
     /// Returns the checkpoint of a day, to be written to the [`rollup_tenant`]. `built` is the merged reply for all shards,
-    /// and this coverage must have been read after its blocks were written.
+    /// and this coverage must have been read after its blocks were written. The build began at `started_unix_nano`.
     ///
     /// The points are in the day's last window, so that they expire with the blocks. There are none if the build had fewer
     /// raw points than an earlier one, unless a deletion explains that: it has not replaced what was lost, and a new checkpoint
@@ -251,6 +281,7 @@ impl Coverage {
         resolution: Resolution,
         day: Day,
         built: &NewBlocks,
+        started_unix_nano: u64,
     ) -> Vec<MetricRow> {
         let deletions = self.deletions.get(&day).copied().unwrap_or(0);
         let has_new_deletions = self.new_deletions(resolution, day).is_some();
@@ -271,7 +302,9 @@ impl Coverage {
             let time_unix_nano = day.time_unix_nano().end - Window::NANOS + offset_nanos;
             let value = PointValue::Int(value as i64);
             let exemplars = Vec::new();
-            let point = Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars };
+            let start_time_unix_nano =
+                if offset_nanos == BLOCKS_OFFSET_NANOS { started_unix_nano } else { 0 };
+            let point = Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars };
             MetricRow { series: series.clone(), point }
         };
         let windows = day.each_window().filter_map(|window| {
@@ -355,7 +388,12 @@ pub fn coverage(
         let last = Window::of(version.last_unix_nano);
         match cache.of_source(context, &raw, version, source)? {
             Some(0) => {}
-            Some(rows) => *found.flushed.entry(first).or_default() += rows,
+            Some(rows) => {
+                *found.flushed.entry(first).or_default() += rows;
+                if let time @ 1.. = source.deduplicated_unix_nano(Signal::Metrics, &raw, budget) {
+                    keep_max(&mut found.deduplicated, first, time);
+                }
+            }
             None => drop(found.unflushed.insert((first, last))),
         }
         budget.reserve(ENTRY_BYTES)
@@ -373,6 +411,9 @@ pub fn coverage(
                 match time % Window::NANOS {
                     BLOCKS_OFFSET_NANOS => {
                         keep_max(&mut found.expected_blocks, (resolution, day), Revised(value as u64));
+                        if let time @ 1.. = samples.start_times_unix_nano[row] {
+                            keep_max(&mut found.built, (resolution, day), time);
+                        }
                     }
                     DELETIONS_OFFSET_NANOS => {
                         keep_max(&mut found.expected_deletions, (resolution, day), Revised(value as u64));
@@ -388,7 +429,8 @@ pub fn coverage(
         rows.retain(|_, blocks| *blocks > 0);
         found.blocks.extend(rows.into_iter().map(|(day, blocks)| ((resolution, day), blocks)));
     }
-    budget.reserve(ENTRY_BYTES * (found.checkpoints.len() + found.expected_blocks.len()))?;
+    budget
+        .reserve(ENTRY_BYTES * (found.checkpoints.len() + found.expected_blocks.len() + found.built.len()))?;
 
     let digests = found.days().into_iter().map(|day| (day, deletion_digest(context, day)));
     found.deletions = digests.filter(|(_, digest)| *digest != 0).collect();

@@ -20,17 +20,18 @@ impl Selector {
     }
 
     /// Returns whether the result depends on the individual samples between two neighbours. `time_ms` extends from the
-    /// earlier neighbour to the later one.
-    fn needs_samples(&self, time_ms: Range<i64>, is_delta: bool) -> bool {
+    /// earlier neighbour to the later one, and `third_ms` is the time of the third sample from the later one on.
+    fn needs_samples(&self, time_ms: Range<i64>, third_ms: i64, is_delta: bool) -> bool {
         let Windows { first_ms, last_ms, step_ms, range_ms } = self.windows;
-        let has_edge = |before_step_ms: i64| {
+        let has_edge = |before_step_ms: i64, end_ms: i64| {
             let steps = (time_ms.start + before_step_ms - first_ms + step_ms - 1).div_euclid(step_ms).max(0);
             let step_time_ms = first_ms.saturating_add(steps.saturating_mul(step_ms));
-            step_time_ms <= last_ms && step_time_ms - before_step_ms < time_ms.end
+            step_time_ms <= last_ms && step_time_ms - before_step_ms < end_ms
         };
-        has_edge(0)
+        // `irate` reads the last two samples of its range, and `rate` the last three.
+        has_edge(0, if self.access == Access::Latest { time_ms.end } else { third_ms })
             || is_delta && time_ms.contains(&self.windows.start_ms())
-            || self.access != Access::Latest && has_edge(range_ms)
+            || self.access != Access::Latest && has_edge(range_ms, time_ms.end)
             || self.access.needs_every_sample() && self.windows.contains(time_ms.end)
     }
 }
@@ -116,7 +117,8 @@ fn interpolate(
     memory.add(2 * series.heap_bytes())?;
     for omitted in std::mem::take(&mut series.omitted) {
         let later = series.times.partition_point(|time_ms| *time_ms < omitted.before_ms);
-        if !selector.needs_samples(series.times[later - 1]..omitted.before_ms, series.delta) {
+        let third_ms = series.times[(later + 2).min(series.times.len() - 1)];
+        if !selector.needs_samples(series.times[later - 1]..omitted.before_ms, third_ms, series.delta) {
             out.omitted.push(omitted);
             continue;
         }

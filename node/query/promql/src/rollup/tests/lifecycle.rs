@@ -1,6 +1,9 @@
 //! Tests when rollups are read and rebuilt, as points arrive late, expire or are lost.
 
-use oteld_query_testing::{Floors, TestStore};
+use std::time::Duration;
+
+use oteld_env::Clock;
+use oteld_query_testing::{Floors, StoreOptions, TestStore};
 
 use super::*;
 use crate::{CatalogRequest, CatalogWhat};
@@ -79,9 +82,11 @@ impl Cluster {
 
     /// Returns the blocks and the checkpoint that were written.
     async fn build_rows(&mut self, day: Day, resolution: Resolution) -> (Vec<MetricRow>, Vec<MetricRow>) {
+        let started = Clock::real().now_unix_nanos();
         let (blocks, built) = build_day(&self.store.store.pin(), day, resolution);
         self.write_rollups(resolution, &blocks).await;
-        let checkpoint = self.coverage().checkpoint_rows(&Tenant::default(), resolution, day, &built);
+        let checkpoint =
+            self.coverage().checkpoint_rows(&Tenant::default(), resolution, day, &built, started);
         self.write_rollups(resolution, &checkpoint).await;
         (blocks, checkpoint)
     }
@@ -144,6 +149,37 @@ async fn stale_rollups_are_read_only_after_points_expire() {
     assert_eq!(cluster.total(""), (4327.0, 24));
     assert_eq!(cluster.total("offset 1m"), (4327.0, 18));
     assert_eq!(cluster.build(1).await, 0, "the remaining raw points do not replace a complete block");
+}
+
+#[tokio::test]
+async fn resent_values_reach_the_rollups_whenever_they_are_merged() {
+    let mut resent_states = 0;
+    for seed in 0..12 {
+        let random = Random::from_seed(seed);
+        let options = StoreOptions { full_compaction_after: Duration::ZERO, ..StoreOptions::default() };
+        let mut cluster = Cluster { store: TestStore::with_options(options).await, ..Cluster::new().await };
+        let mut model = BTreeMap::from_iter((0..24).map(|hour| (hour * HOUR_MS, 1)));
+        let mut written = Vec::from_iter(model.clone());
+        for _ in 0..8 {
+            let points = written.iter().map(|(ms, value)| point(START_MS + ms, 0, PointValue::Int(*value)));
+            cluster.write(&Tenant::default(), rows(MetricKind::Gauge, points)).await;
+            cluster.store.store.flush().await.unwrap();
+            if random.in_range(0..4) > 0 {
+                cluster.store.store.compact().await.unwrap();
+            }
+            resent_states += u32::from(matches!(cluster.state(), DayState::Resent(_)));
+            if random.in_range(0..2) == 0 && cluster.state() != DayState::Current {
+                cluster.build(0).await;
+            }
+            assert_eq!(cluster.total("").0, model.values().sum::<i64>() as f64, "seed {seed}");
+            written = vec![(random.in_range(0..24) as i64 * HOUR_MS, random.in_range(0..100) as i64)];
+            model.entry(written[0].0).and_modify(|value| *value = written[0].1.max(*value));
+        }
+        cluster.store.store.compact().await.unwrap();
+        cluster.build(0).await;
+        assert_eq!(cluster.state(), DayState::Current, "seed {seed}");
+    }
+    assert!(resent_states > 0);
 }
 
 /// Returns the hourly rollups of [`Cluster::write_day`]: the first blocks, those after a late point, and the checkpoint.

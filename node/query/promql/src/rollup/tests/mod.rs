@@ -489,6 +489,27 @@ fn unaligned_queries_are_interpolated_with_a_warning() {
 }
 
 #[test]
+fn unaligned_query_without_a_warning_is_exact() {
+    let sample = |index: i64| point(START_MS + index * MINUTE_MS, 0, PointValue::Int(index * index));
+    let set = rolled_up(rows(COUNTER, (0..300).map(sample)), Resolution::Hour);
+    let mut exact = 0;
+    for function in ["irate", "idelta", "rate", "sum_over_time"] {
+        // Each range starts on the hour.
+        for minutes in 110..125 {
+            let query = format!("{function}(m_total[{minutes}m1s])");
+            let time_ms = START_MS + HOUR_MS + minutes * MINUTE_MS + 1000;
+            let raw = plan(&query, time_ms, time_ms, 1);
+            let found = execute(&set, with_rollups(raw.clone(), Resolution::Hour, 12));
+            if !found.warnings.contains(APPROXIMATE) {
+                assert_close(&found, &execute(&set, raw), 1e-9, &query);
+                exact += 1;
+            }
+        }
+    }
+    assert!(exact > 0);
+}
+
+#[test]
 fn operations_that_need_single_samples_prefer_raw_points() {
     let policy =
         RollupPolicy { tiers: [(Resolution::FiveMinutes, RollupTier::default())].into(), floor_unix_nano: 0 };
