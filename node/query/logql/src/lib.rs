@@ -24,7 +24,7 @@ pub use ast::Matcher;
 pub use evaluate::{Entry, LogStream, QueryResult, Samples, group_streams};
 pub use fields::{DetectedField, detect_fields};
 pub use leaf::{EntriesReply, SamplesReply, StreamVolume};
-pub use level::{LEVEL_CLASSIFIER, level_matcher, stated_level};
+pub use level::{LEVEL_CLASSIFIER, level_matcher, of_stated as level_of_word, stated_level};
 pub use parse::{format_query, parse, parse_selector};
 pub use pipeline::json_scanner::{members as json_members, text as json_text};
 pub use plan::validate_log_query;

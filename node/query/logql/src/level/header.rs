@@ -13,7 +13,7 @@ const PLAIN_WORDS_MAX: usize = 3;
 
 /// Returns the level that the header of a line states.
 pub(super) fn level(line: &str) -> Option<&'static str> {
-    of_priority(line).or_else(|| of_klog(line)).or_else(|| of_words(line)).or_else(|| of_second_line(line))
+    of_priority(line).or_else(|| of_words(line)).or_else(|| of_second_line(line))
 }
 
 /// Reads syslog's `<PRI>` (RFC 5424, section 6.2.1).
@@ -25,14 +25,20 @@ fn of_priority(line: &str) -> Option<&'static str> {
 }
 
 /// Reads the letter before the date in the format of klog and glog, such as `E0131 12:00:00.500000`.
-fn of_klog(line: &str) -> Option<&'static str> {
-    let (letter, rest) = line.as_bytes().split_first()?;
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let has_clock = matches!(rest[digits..], [b' ', _, _, b':', ..]);
-    of_letter(*letter).filter(|_| matches!(digits, 4 | 8) && has_clock)
+fn of_klog(word: &Word<'_>) -> Option<&'static str> {
+    let (letter, date) = word.text.as_bytes().split_first()?;
+    let has_clock = matches!(word.rest.as_bytes(), [b' ', _, _, b':', ..]);
+    of_letter(*letter)
+        .filter(|_| has_clock && matches!(date.len(), 4 | 8) && date.iter().all(u8::is_ascii_digit))
 }
 
-fn of_letter(letter: u8) -> Option<&'static str> {
+/// Reads the severity in Cisco's `%LINK-3-UPDOWN:`.
+fn of_cisco(word: &Word<'_>) -> Option<&'static str> {
+    let severity = word.text.rsplit('-').nth(1).filter(|_| word.after == b':')?;
+    of_syslog_severity(severity.parse().ok()?)
+}
+
+pub(super) fn of_letter(letter: u8) -> Option<&'static str> {
     Some(match letter {
         b'V' => "trace",
         b'D' => "debug",
@@ -55,15 +61,30 @@ fn of_second_line(text: &str) -> Option<&'static str> {
 
 fn of_words(line: &str) -> Option<&'static str> {
     let mut header = Header::default();
-    for word in Words::new(line) {
+    let mut words = Words::new(line);
+    while let Some(word) = words.next() {
         if let Some(level) = header.level_of(&word) {
-            return Some(level);
+            return of_next_field(&word, words).or(Some(level));
         }
         if !header.add(&word) {
             break;
         }
     }
     None
+}
+
+/// A logger or a thread can be named like a level. The level then follows in capitals, and is set off as a field:
+/// `alert - INFO - `, `[error] [INFO]` or `[error] INFO shop.Cart - `.
+fn of_next_field(name: &Word<'_>, mut words: Words<'_>) -> Option<&'static str> {
+    let starts_with_capitals =
+        matches!(words.line.as_bytes()[words.position..], [b'A'..=b'Z', b'A'..=b'Z', ..]);
+    if !starts_with_capitals || name.text.starts_with(char::is_uppercase) {
+        return None;
+    }
+    let word = words.next().filter(|word| is_capitals(word.text))?;
+    let level = of_stated(word.text)?;
+    let precedes_logger = words.next().is_some_and(|logger| logger.rest.trim_start().starts_with("- "));
+    (word.is_enclosed() || word.is_column() || name.is_enclosed() && precedes_logger).then_some(level)
 }
 
 /// The part that a word can play in a header.
@@ -86,7 +107,10 @@ struct Header {
     previous: Kind,
     plain_words: usize,
     has_number: bool,
+    starts_with_month: bool,
     has_clock: bool,
+    /// Whether the last number can be seconds with a fraction.
+    has_fraction: bool,
     /// Whether a word other than those of a timestamp has occurred.
     has_name: bool,
 }
@@ -94,13 +118,18 @@ struct Header {
 impl Header {
     fn level_of(&self, word: &Word<'_>) -> Option<&'static str> {
         let text = word.text;
-        let is_enclosed = matches!((word.before, word.after), (b'[' | b':', b']') | (b'<', b'>'));
         match text.as_bytes() {
             // Android's logcat and Telegraf.
             [letter] | [letter, b'!'] => {
                 let follows_time = self.has_clock && !self.has_name && !word.is_bracketed;
-                return of_letter(*letter).filter(|_| follows_time || is_enclosed && word.before == b'[');
+                return of_letter(*letter)
+                    .filter(|_| follows_time || word.is_enclosed() && word.before == b'[');
             }
+            // Most words of a header are numbers.
+            [b'0'..=b'9', ..] => return None,
+            [b'A'..=b'Z', b'0'..=b'9', ..] => return of_klog(word),
+            [b'%', ..] => return of_cisco(word),
+            b"npm" => return of_stated(word.rest.strip_prefix(' ')?.split([' ', '!']).next()?),
             [letter @ b'A'..=b'Z', b'/', b'A'..=b'Z' | b'a'..=b'z', _, ..] => {
                 return of_letter(*letter).filter(|_| !self.has_name && matches!(word.after, b'(' | b':'));
             }
@@ -109,17 +138,20 @@ impl Header {
         let Some(level) = of_stated(text) else { return self.level_in_name(word) };
         let is_upper_case = is_capitals(text);
         let is_marked = match self.previous {
-            _ if is_enclosed => true,
+            _ if word.is_enclosed() => true,
             _ if word.is_bracketed => is_upper_case,
-            // A thread can precede the level, as in `12:00:00 main ERROR`.
+            // A thread or a host can precede the level, as in `12:00:00,120 main ERROR`, but so can the start of a sentence.
             Kind::Plain { is_lower_case } if word.before == b' ' => {
-                is_upper_case && is_lower_case && self.has_clock && self.plain_words == 1
+                let follows_thread = is_lower_case && self.has_clock && self.plain_words == 1;
+                let is_field = self.has_fraction || self.starts_with_month || !word.precedes_lower_case();
+                is_upper_case && follows_thread && is_field
             }
             Kind::Capitals if word.before == b' ' && !self.has_number => false,
-            _ if is_upper_case => !word.is_user_of_access_log(),
+            _ if is_upper_case => !word.is_part_of_request(),
             _ if word.is_column() => true,
             _ if is_common_word(text) => false,
-            _ => word.after == b':' || self.has_clock && !self.has_name || word.rest.starts_with(" error:"),
+            _ if word.after == b':' || word.rest.starts_with(" error:") => true,
+            _ => self.has_clock && !self.has_name && !word.is_host_of_syslog(self.starts_with_month),
         };
         is_marked.then_some(level)
     }
@@ -148,17 +180,20 @@ impl Header {
         let is_message = match kind {
             _ if word.is_bracketed => false,
             _ if word.text.starts_with('/') || is_http_method(word.text) => true,
-            // In syslog, the program follows the host.
-            Kind::Plain { .. } if follows_plain => {
-                !(self.has_clock && self.plain_words == 1 && matches!(word.after, b':' | b'[' | b'('))
-            }
+            // In syslog, the program or a sequence number follows the host.
+            _ if follows_plain && self.has_clock && self.plain_words == 1 && word.can_be_tag() => false,
+            Kind::Plain { .. } if follows_plain => true,
             Kind::Plain { .. } => self.plain_words == PLAIN_WORDS_MAX,
             Kind::Numeric => follows_plain && word.text.bytes().all(|byte| byte.is_ascii_digit()),
             Kind::Capitals | Kind::Name => false,
         };
         self.plain_words += usize::from(matches!(kind, Kind::Plain { .. }));
         self.has_clock |= kind == Kind::Numeric && self.previous == Kind::Numeric && word.before == b':';
-        self.has_number |= kind == Kind::Numeric;
+        if kind == Kind::Numeric {
+            self.has_fraction = word.before == b',' || word.text.as_bytes().get(2) == Some(&b'.');
+            self.starts_with_month |= !self.has_number && is_calendar(word.text);
+            self.has_number = true;
+        }
         self.has_name |= !matches!(kind, Kind::Numeric | Kind::Capitals);
         self.previous = kind;
         !is_message
@@ -215,9 +250,29 @@ impl Word<'_> {
         self.after == b'|' || self.before == self.after && matches!(self.after, b',' | b';')
     }
 
-    /// In the common log format, the name that a visitor logs in with precedes `[31/Jan/2026:`.
-    fn is_user_of_access_log(&self) -> bool {
+    fn is_enclosed(&self) -> bool {
+        matches!((self.before, self.after), (b'[' | b':', b']') | (b'<', b'>'))
+    }
+
+    fn precedes_lower_case(&self) -> bool {
+        matches!(self.rest.as_bytes(), [b' ', b'a'..=b'z', ..])
+    }
+
+    /// In the common log format, the name that a visitor logs in with precedes `[31/Jan/2026:`. `TRACE` is also a method.
+    fn is_part_of_request(&self) -> bool {
         matches!(self.rest.as_bytes(), [b' ', b'[', _, _, b'/', _, _, _, b'/', ..])
+            || self.text == "TRACE" && self.rest.starts_with(" /")
+    }
+
+    fn can_be_tag(&self) -> bool {
+        matches!(self.after, b':' | b'[' | b'(')
+    }
+
+    /// The host precedes a tag such as `sshd[7]:`. Only after syslog's own date is a tag without a process id evident.
+    fn is_host_of_syslog(&self, has_syslog_date: bool) -> bool {
+        let tag = self.rest.strip_prefix(' ').and_then(|rest| rest.split(' ').next()).unwrap_or_default();
+        let has_process_id = tag.strip_suffix("]:").is_some_and(|tag| tag.ends_with(char::is_numeric));
+        tag.starts_with(char::is_alphabetic) && (has_process_id || has_syslog_date && tag.ends_with(':'))
     }
 }
 
@@ -232,6 +287,23 @@ struct Words<'a> {
 
 const fn is_separator(byte: u8) -> bool {
     matches!(byte, 0..=b' ' | b'"' | b'(' | b')' | b',' | b':'..=b'<' | b'>' | b'[' | b']' | b'{' | b'|')
+}
+
+/// The results of [`is_separator`], which every byte of a header needs.
+const SEPARATORS: [bool; 256] = {
+    let mut table = [false; _];
+    let mut byte = 0;
+    while byte < table.len() {
+        table[byte] = is_separator(byte as u8);
+        byte += 1;
+    }
+    table
+};
+
+/// Returns the length of the id in ClickHouse's `{id} <Error>`. `text` follows the brace.
+fn query_id_len(text: &[u8]) -> Option<usize> {
+    let len = text.iter().take(HEADER_BYTES_MAX).position(|byte| matches!(byte, b'}' | b'"' | b' '))?;
+    text[len..].starts_with(b"} <").then_some(len)
 }
 
 impl<'a> Words<'a> {
@@ -250,7 +322,10 @@ impl<'a> Words<'a> {
             let (separator, len) = match bytes[self.position..] {
                 [b' ', ..] => (b' ', 1),
                 [] | [b'\n' | b'"', ..] => break,
-                [b'{', ..] if self.depth == 0 => break,
+                [b'{', ref rest @ ..] if self.depth == 0 => match query_id_len(rest) {
+                    Some(len) => (b' ', len + 2),
+                    None => break,
+                },
                 // An ANSI escape sequence that sets a colour.
                 [b'\x1b', b'[', ref rest @ ..] => {
                     (b' ', 3 + rest.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b';')).count())
@@ -277,7 +352,8 @@ impl<'a> Iterator for Words<'a> {
 
     fn next(&mut self) -> Option<Word<'a>> {
         let rest = self.line.get(self.position..).filter(|rest| !rest.is_empty())?;
-        let (text, rest) = rest.split_at(rest.bytes().position(is_separator).unwrap_or(rest.len()));
+        let len = rest.bytes().position(|byte| SEPARATORS[usize::from(byte)]);
+        let (text, rest) = rest.split_at(len.unwrap_or(rest.len()));
         let before = self.before;
         let is_bracketed = self.depth > 0;
         self.position += text.len();

@@ -35,8 +35,17 @@ pub(super) const FIELDS: [&str; 13] = [
 ];
 
 /// Further names of the level in a JSON line, which mean something else as labels. They rank after [`FIELDS`].
-const JSON_FIELDS: [&str; 8] =
-    ["levelname", "level_name", "levelName", "loglevel", "logLevel", "LogLevel", "@l", "@level"];
+const JSON_FIELDS: [&str; 9] = [
+    "levelname",
+    "level_name",
+    "levelName",
+    "loglevel",
+    "logLevel",
+    "LogLevel",
+    "@l",
+    "@level",
+    "LevelDisplayName",
+];
 
 /// The objects of a JSON line in which loggers and shippers put the level. Any other object is data, such as the
 /// parameters of a request.
@@ -175,9 +184,9 @@ fn of_lower_case_name(name: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Same as [`of_name`] for a word in a line. A segment stores only standard levels, so this also maps the names that a
-/// label keeps.
-fn of_stated(word: &str) -> Option<&'static str> {
+/// Returns the standard level that a word in a line names. A segment stores only standard levels, so this also maps the
+/// names that a label keeps, such as `notice`.
+pub fn of_stated(word: &str) -> Option<&'static str> {
     if !word.as_bytes().first()?.is_ascii_alphabetic() {
         return None;
     }
@@ -212,6 +221,15 @@ fn of_logfmt(line: &str) -> Option<&'static str> {
     of_stated(&logfmt::find(line, &FIELDS)?)
 }
 
+/// Reads the source of a level field: a name, or an object with one, as Loguru writes it.
+fn of_json_value(value: &str) -> Option<&'static str> {
+    if !value.starts_with('{') {
+        return of_stated(&json_scanner::text(value));
+    }
+    let (_, name) = json_scanner::members(value).into_iter().find(|(key, _)| key == "name")?;
+    of_stated(&json_scanner::text(name))
+}
+
 /// The fields of a JSON line that can state its level.
 #[derive(Default)]
 struct JsonLevel<'a> {
@@ -224,6 +242,11 @@ struct JsonLevel<'a> {
     /// The source of the first of [`JSON_MESSAGES`].
     message: Option<&'a str>,
     has_msg: bool,
+    /// Whether the line has the message of GELF, whose `level` is a severity of syslog.
+    is_gelf: bool,
+    /// Whether the line has the time of MongoDB, whose `s` starts with the level's letter.
+    is_mongodb: bool,
+    letter: Option<u8>,
 }
 
 struct LevelField {
@@ -244,7 +267,7 @@ impl<'a> JsonLevel<'a> {
             let value = scanner.lenient_value().ok()?;
             if let Some(index) = FIELDS.iter().chain(&JSON_FIELDS).position(|field| *field == key)
                 && self.best.as_ref().is_none_or(|best| (depth, index) < best.rank)
-                && let Some(level) = of_stated(&json_scanner::text(value))
+                && let Some(level) = of_json_value(value)
             {
                 self.best = Some(LevelField { rank: (depth, index), level });
                 if (depth, index) == (0, 0) {
@@ -262,20 +285,26 @@ impl<'a> JsonLevel<'a> {
         match key {
             "PRIORITY" => self.priority = value.trim_matches('"').parse().ok(),
             "level" => self.number = value.parse().ok(),
+            "short_message" => self.is_gelf = true,
+            "t" => self.is_mongodb = value.starts_with(r#"{"$date""#),
+            "s" if self.is_mongodb => self.letter = value.as_bytes().get(1).copied(),
             _ if self.message.is_none() && JSON_MESSAGES.contains(&key) => self.message = Some(value),
             _ => {}
         }
     }
 
     fn level(&self) -> Option<&'static str> {
-        // The numbers of pino and Bunyan, which call the message `msg`.
-        let numbered = match self.number.filter(|_| self.has_msg) {
-            Some(number @ 10..=60) if number.is_multiple_of(10) => of_severity_number(number / 10 * 4),
-            _ => None,
+        let coded = match self.number {
+            Some(severity) if self.is_gelf => of_syslog_severity(severity),
+            // The numbers of pino and Bunyan, which call the message `msg`.
+            Some(number @ 10..=60) if self.has_msg && number.is_multiple_of(10) => {
+                of_severity_number(number / 10 * 4)
+            }
+            _ => self.letter.and_then(header::of_letter),
         };
         let named = self.best.as_ref().map(|best| best.level);
         let wrapped = || header::level(&json_scanner::text(self.message?));
-        named.or(numbered).or_else(|| of_syslog_severity(self.priority?)).or_else(wrapped)
+        named.or(coded).or_else(|| of_syslog_severity(self.priority?)).or_else(wrapped)
     }
 }
 
@@ -346,6 +375,12 @@ mod tests {
             (r#"{"level":30,"msg":"ERROR is a word"}"#, "info"),
             (r#"{"MESSAGE":"link is down","PRIORITY":"4"}"#, "warn"),
             (r#"{"msg":"ERROR: no trace"}"#, "error"),
+            (r#"{"t":{"$date":"2026-12-18T12:00:00Z"},"s":"D2","msg":"ERROR: none"}"#, "debug"),
+            (r#"{"t":"shirt","s":"F"}"#, UNKNOWN),
+            (r#"{"level":4,"short_message":"slow"}"#, "warn"),
+            (r#"{"level":4,"message":"reached"}"#, UNKNOWN),
+            (r#"{"text":"slow","record":{"level":{"icon":"!","name":"WARNING","no":30}}}"#, "warn"),
+            (r#"{"Level":2,"LevelDisplayName":"Error"}"#, "error"),
         ]);
     }
 
@@ -387,6 +422,19 @@ mod tests {
         ("E1218 12:00:00.120000       7 main.go:9] #", "error"),
         ("12-18 12:00:00.120  1234  1240 W Cart: #", "warn"),
         ("D/Cart( 1234): #", "debug"),
+        ("2026-12-18 12:00:00,120 - error - DEBUG - #", "debug"),
+        ("2026-12-18 12:00:00,120 [alert] [WARNING] #", "warn"),
+        ("12:00:00.120 [fatal] DEBUG shop.Cart - #", "debug"),
+        ("2026-12-18 12:00:00 cart WARN [pool] #", "warn"),
+        ("2026-12-18T12:00:00Z warn cart: #", "warn"),
+        ("Dec 18 12:00:00 debug sshd[7]: error: #", "error"),
+        ("Dec 18 12:00:00 node-1 kubelet[7]: W1218 12:00:00.120000 7 main.go:9] #", "warn"),
+        ("Dec 18 12:00:00 switch 81: *Dec 18 12:00:00.120: %SYS-5-CONFIG_I: #", "info"),
+        ("%ASA-4-106023: #", "warn"),
+        ("2026.12.18 12:00:00.120000 [ 7 ] {} <Warning> Cart: #", "warn"),
+        ("2026.12.18 12:00:00.120000 [ 7 ] {0a1b-2c3d} <Trace> Cart: #", "trace"),
+        ("npm ERR! #", "error"),
+        ("2026-12-18T12:00:00Z npm warn #", "warn"),
     ];
 
     #[test]
@@ -409,6 +457,7 @@ mod tests {
             "2026-12-18 12:00:00 user ann searched for [#]",
             "Dec 18 12:00:00 web sshd[7]: Invalid user # from 10.0.0.1",
             "Dec 18 12:00:00 web sshd[7]: user # logged in",
+            "2026-12-18 12:00:00 account # was locked",
             "GET /#?level=# 200",
             "2026-12-18 12:00:00 10.0.0.1 GET /search q=# 443 - # 200",
             r##"10.0.0.1 - # [18/Dec/2026:12:00:00 +0000] "GET /#.png HTTP/1.1" 200 5 "-" "a level=# [#]""##,
@@ -422,12 +471,21 @@ mod tests {
                 assert_levels(&[(&line.replace('#', word), UNKNOWN)]);
             }
         }
+        for line in [
+            "Dec 18 12:00:00 debug kernel: link is up",
+            "2026-12-18T12:00:00+00:00 info cron[7]: started",
+            "TRACE /cart HTTP/1.1",
+            "npm install error",
+            "%CPU-3-high on web",
+        ] {
+            assert_levels(&[(line, UNKNOWN)]);
+        }
         assert_levels(&[("Alert: disk", UNKNOWN), ("2026-12-18 12:00:00 trace exported", UNKNOWN)]);
     }
 
     proptest::proptest! {
         #[test]
-        fn every_line_has_a_class(line in r#"([\[\]<>:{"=/. \n\x1b-]|é|E|0131|Dec|error|;){0,40}"#) {
+        fn every_line_has_a_class(line in r#"([\[\]<>:{"=/. \n\x1b-]|é|E|0131|Dec|error|INFO|npm|%|\} <|;){0,40}"#) {
             let class = classify(LogLine { time_unix_nano: 0, severity_number: 0, text: &line });
             assert_eq!(of_class(class.into()), Some(of_line(&line)));
         }
