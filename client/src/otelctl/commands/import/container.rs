@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::time::parse_moment;
 
@@ -34,7 +35,7 @@ pub(super) struct Output {
     /// Whether the next output of the stream continues the line.
     pub(super) is_partial: bool,
     /// The labels and variables that Docker was configured to add.
-    pub(super) attributes: BTreeMap<String, String>,
+    pub(super) attributes: BTreeMap<String, Value>,
 }
 
 /// A line with further fields is an application's own JSON, and unwrapping it would lose them.
@@ -45,7 +46,7 @@ struct DockerLine<'a> {
     stream: Stream,
     time: &'a str,
     #[serde(default)]
-    attrs: BTreeMap<String, String>,
+    attrs: BTreeMap<String, Value>,
 }
 
 impl Output {

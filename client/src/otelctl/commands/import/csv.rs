@@ -1,13 +1,18 @@
 //! Reads the rows of a CSV export. One column is the time, one is the message, and the others become attributes.
+//!
+//! Redaction rules select values by key, so no cell is stored under a name other than that of its column.
 
 use std::collections::BTreeMap;
 
-use csv_core::{ReadRecordResult, ReaderBuilder};
+use oteld_query::logql::level_of_word;
+use serde_json::Value;
 
-use super::entries::Entry;
+use super::entries::{Details, Entry};
 use super::error::LineError;
 use super::lines::Line;
-use super::timestamps::{self, TimestampParser};
+use super::rows::{self, Cells, Row, RowLine, Rows};
+use super::time_columns::{TimeColumns, cell_text, simplified};
+use super::timestamps::TimestampParser;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 
@@ -15,63 +20,14 @@ const SEPARATORS: [u8; 4] = *b",;\t|";
 const HEADER_LINES_MAX: usize = 20;
 const SAMPLE_ROWS: usize = 5;
 
-/// A quote that is open for this many lines is taken for a mistake, which must not swallow the rest of the file.
-const ROW_LINES_MAX: u64 = 2000;
-
-/// Parts of the name of a time column, and names of other columns, in lower case and without punctuation.
-const TIME_NAMES: [&str; 5] = ["time", "date", "created", "zeit", "datum"];
+/// Names of columns, in the form of [`simplified`].
 const MESSAGE_NAMES: [&str; 9] =
     ["message", "msg", "body", "log", "line", "text", "raw", "content", "description"];
-/// Queries do not know these as the level, so they are copied to `level`.
+/// Queries do not know these as the level, so the standard name of their level becomes `level`.
 const LEVEL_NAMES: [&str; 4] = ["loglevel", "levelname", "leveldisplayname", "entrytype"];
-
-type Row = Vec<Vec<u8>>;
-
-/// Takes lines, and returns a row once its last line has arrived.
-struct Rows {
-    separator: u8,
-    reader: csv_core::Reader,
-    cells: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl Rows {
-    fn new(separator: u8) -> Self {
-        let reader = ReaderBuilder::new().delimiter(separator).build();
-        Rows { separator, reader, cells: Vec::new(), ends: Vec::new() }
-    }
-
-    fn push(&mut self, line: &[u8]) -> Option<Row> {
-        let input = [line, b"\n"].concat();
-        let cells_len = self.cells.len();
-        let ends_len = self.ends.len();
-        self.cells.resize(cells_len + input.len(), 0);
-        self.ends.resize(ends_len + 1 + line.split(|byte| *byte == self.separator).count(), 0);
-        let (result, _, written, ended) =
-            self.reader.read_record(&input, &mut self.cells[cells_len..], &mut self.ends[ends_len..]);
-        self.cells.truncate(cells_len + written);
-        self.ends.truncate(ends_len + ended);
-        if result != ReadRecordResult::Record {
-            return None;
-        }
-        let starts = [0].into_iter().chain(self.ends.iter().copied());
-        let row = starts.zip(&self.ends).map(|(start, end)| self.cells[start..*end].to_vec()).collect();
-        self.cells.clear();
-        self.ends.clear();
-        Some(row)
-    }
-}
-
-fn text(cell: &[u8]) -> String {
-    String::from_utf8_lossy(cell).trim().to_owned()
-}
 
 fn is_blank(row: &[Vec<u8>]) -> bool {
     row.iter().all(|cell| cell.trim_ascii().is_empty())
-}
-
-fn simplified(name: &str) -> String {
-    name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
 }
 
 /// A column whose cells become attributes.
@@ -84,25 +40,25 @@ struct AttributeColumn {
 impl AttributeColumn {
     fn new(names: &[String], index: usize) -> Self {
         let name = &names[index];
-        let is_usable = !name.is_empty() && !names[..index].contains(name);
-        let key = if is_usable { name.clone() } else { format!("{name}_{}", index + 1) };
+        let key = if name.is_empty() { format!("_{}", index + 1) } else { name.clone() };
         AttributeColumn { index, key, is_level: LEVEL_NAMES.contains(&&*simplified(name)) }
     }
 }
 
 /// The columns of a file, and the row that is being read.
 pub(super) struct Table {
-    pub(super) header_line: u64,
-    pub(super) has_title: bool,
+    header_line: u64,
+    has_title: bool,
+    has_lossy_names: bool,
+    separator: u8,
     names: Vec<String>,
-    /// One column, or those of the date and the time of day.
-    time_columns: Vec<usize>,
+    /// The number of columns, of which the message may have no name.
+    width: usize,
+    time: TimeColumns,
     message_column: Option<usize>,
     attribute_columns: Vec<AttributeColumn>,
+    timestamps: TimestampParser,
     rows: Rows,
-    /// The first line of the open row, and the last line that was read.
-    first_line: Option<u64>,
-    last_line: u64,
 }
 
 impl Table {
@@ -112,7 +68,8 @@ impl Table {
         let mut tables = Vec::new();
         for (index, line) in head.iter().enumerate().take(HEADER_LINES_MAX) {
             let bytes = line.bytes.as_deref()?;
-            if !is_declared && (bytes.starts_with(b"{") || timestamps.find(&text(bytes)).is_some()) {
+            let text = String::from_utf8_lossy(bytes);
+            if !is_declared && (text.starts_with('{') || timestamps.find(text.trim()).is_some()) {
                 break;
             }
             for separator in SEPARATORS.into_iter().filter(|separator| bytes.contains(separator)) {
@@ -120,8 +77,7 @@ impl Table {
                 tables.extend(table.map(|table| Table { has_title: index > 0, ..table }));
             }
         }
-        let rank = |table: &Table| (is_time_name(&table.names[table.time_columns[0]]), table.names.len());
-        tables.into_iter().rev().max_by_key(rank)
+        tables.into_iter().rev().max_by_key(|table| (table.time.is_named, table.names.len()))
     }
 
     /// Reads the first of `lines` as the header.
@@ -131,11 +87,9 @@ impl Table {
         timestamps: &TimestampParser,
         is_declared: bool,
     ) -> Option<Table> {
-        let mut reader = Rows::new(separator);
-        let rows = lines.iter().filter_map(|line| reader.push(line.bytes.as_deref()?));
-        let rows = Vec::from_iter(rows.take(1 + SAMPLE_ROWS));
+        let rows = first_rows(lines, separator);
         let (header, samples) = rows.split_first()?;
-        let mut names = Vec::from_iter(header.iter().map(|cell| text(cell)));
+        let mut names = Vec::from_iter((0..header.len()).map(|column| cell_text(header, column)));
         while names.pop_if(|name| name.is_empty()).is_some() {}
         let is_data = |name: &String| {
             timestamps.in_value(name).is_some() || name.starts_with(char::is_numeric) && name.contains(':')
@@ -143,119 +97,147 @@ impl Table {
         if names.len() < 2 || names.iter().any(is_data) {
             return None;
         }
-        let time_columns = samples.iter().find_map(|row| time_columns(&names, row, timestamps))?;
-        let is_evident = is_time_name(&names[time_columns[0]]) || timestamps.options.time_field.is_some();
-        let is_regular = samples.iter().any(|row| row.len() == header.len());
-        if !is_declared && !(is_evident && is_regular) {
+        let time = TimeColumns::select(&names, samples, timestamps)?;
+        let column_of = |wanted: &&str| names.iter().position(|name| simplified(name) == **wanted);
+        let named_message = MESSAGE_NAMES.iter().find_map(column_of);
+        let has_unnamed_message = named_message.is_none() && is_event_viewer(&names, &time, samples);
+        let is_regular = has_unnamed_message || samples.iter().any(|row| row.len() == header.len());
+        // `docker compose logs` prints `name | line`.
+        let is_merged_log = separator == b'|' && names.len() == 2 && time.columns == [1];
+        if !is_declared && (!time.is_named || !is_regular || is_merged_log) {
             return None;
         }
-        let column_of = |wanted: &&str| names.iter().position(|name| simplified(name) == **wanted);
-        let message_column = MESSAGE_NAMES.iter().find_map(column_of);
         let others =
-            (0..names.len()).filter(|index| !time_columns.contains(index) && message_column != Some(*index));
+            (0..names.len()).filter(|index| !time.columns.contains(index) && named_message != Some(*index));
         Some(Table {
             header_line: lines[0].number,
             has_title: false,
-            message_column,
+            has_lossy_names: header.iter().any(|name| str::from_utf8(name).is_err()),
+            separator,
+            width: names.len() + usize::from(has_unnamed_message),
+            message_column: named_message.or(has_unnamed_message.then_some(names.len())),
             attribute_columns: others.map(|index| AttributeColumn::new(&names, index)).collect(),
             names,
-            time_columns,
+            time,
+            timestamps: timestamps.clone(),
             rows: Rows::new(separator),
-            first_line: None,
-            last_line: 0,
         })
     }
 
-    /// Adds a line, and returns the entry that it completes.
-    pub(super) fn push(&mut self, number: u64, line: &[u8]) -> Option<Entry> {
-        if number < self.header_line {
+    /// Returns what the operator should know about the reading of the whole table.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let title = format!("the lines before the header in line {} are not imported", self.header_line);
+        self.has_title.then_some(title).into_iter().chain(self.time.note.clone()).collect()
+    }
+
+    /// Adds a line, and returns the entries that it completes.
+    pub(super) fn push(&mut self, line: RowLine) -> Vec<Entry> {
+        let rows = if line.number < self.header_line { Vec::new() } else { self.rows.push(line) };
+        rows.into_iter().filter_map(|row| self.entry(row)).collect()
+    }
+
+    /// Returns the remaining entries at the end of the file.
+    pub(super) fn finish(&mut self) -> Vec<Entry> {
+        self.rows.finish().into_iter().filter_map(|row| self.entry(row)).collect()
+    }
+
+    /// Files that were joined repeat the header.
+    fn is_header(&self, cells: &Cells) -> bool {
+        self.names.iter().enumerate().all(|(column, name)| cell_text(cells, column) == *name)
+    }
+
+    /// Returns `None` for a header and for a blank row.
+    fn entry(&self, Row { lines, cells }: Row) -> Option<Entry> {
+        let number = lines.first()?.number;
+        let is_complete = lines.last()?.has_newline;
+        let Some(cells) = cells else { return Some(Entry::new(number, Err(LineError::UnclosedQuote))) };
+        if self.is_header(&cells) || is_blank(&cells) {
             return None;
         }
-        if self.first_line.is_some() {
-            // The blank lines within a cell were skipped.
-            for _ in self.last_line + 1..number {
-                self.rows.push(b"");
-            }
-        }
-        self.last_line = number;
-        let first_line = *self.first_line.get_or_insert(number);
-        let Some(row) = self.rows.push(line) else {
-            return if number - first_line < ROW_LINES_MAX { None } else { self.finish() };
+        let cells = match self.fitted(cells) {
+            Ok(cells) => cells,
+            Err(cause) => return Some(Entry { is_complete, ..Entry::new(number, Err(cause)) }),
         };
-        self.first_line = None;
-        // Files that were joined repeat the header.
-        let is_header = row.len() >= self.names.len()
-            && row.iter().zip(&self.names).all(|(cell, name)| text(cell) == *name);
-        (!is_header && !is_blank(&row)).then(|| self.entry(first_line, row))
+        let message = self.message_column.map(|column| cells[column].trim_ascii().to_vec());
+        let details = Details {
+            attributes: self.attributes(&cells),
+            has_map_body: message.is_none(),
+            is_lossy: self.has_lossy_names || cells.iter().any(|cell| str::from_utf8(cell).is_err()),
+            warning: lines[1..].iter().find(|line| self.resembles_row(&line.bytes)).map(|line| {
+                let inner = line.number;
+                format!(
+                    "line {inner} resembles a row, but is within a quoted cell of this one; check the quotes"
+                )
+            }),
+        };
+        let time = Some(self.time.text(&cells));
+        Some(Entry { is_complete, time, details, ..Entry::new(number, Ok(message.unwrap_or_default())) })
     }
 
-    /// Returns the failure of the row that is still open, if there is one.
-    pub(super) fn finish(&mut self) -> Option<Entry> {
-        let first_line = self.first_line.take()?;
-        self.rows = Rows::new(self.rows.separator);
-        Some(Entry::new(first_line, Err(LineError::UnclosedQuote { last_line: self.last_line })))
-    }
-
-    fn entry(&self, line: u64, mut row: Row) -> Entry {
-        let columns = self.names.len();
-        while row.len() > columns && row.pop_if(|cell| cell.trim_ascii().is_empty()).is_some() {}
-        if row.len() > columns {
-            if self.message_column != Some(columns - 1) {
-                return Entry::new(line, Err(LineError::ExtraCells { cells: row.len(), columns }));
+    /// Returns one cell for each column.
+    fn fitted(&self, mut cells: Cells) -> Result<Cells, LineError> {
+        while cells.len() > self.width && cells.pop_if(|cell| cell.trim_ascii().is_empty()).is_some() {}
+        if cells.len() > self.width {
+            // A message can have separators without quotes. If another cell can too, its neighbours would move.
+            let has_only_levels =
+                self.attribute_columns.iter().all(|of| level_of_word(&cell_text(&cells, of.index)).is_some());
+            if self.message_column != Some(self.width - 1) || !has_only_levels {
+                return Err(LineError::ExtraCells { cells: cells.len(), columns: self.names.len() });
             }
-            // The message has separators, but no quotes.
-            let message = row.split_off(columns - 1).join(&self.rows.separator);
-            row.push(message);
+            let message = cells.split_off(self.width - 1).join(&self.separator);
+            cells.push(message);
         }
-        row.resize(columns, Vec::new());
+        cells.resize(self.width, Vec::new());
+        Ok(cells)
+    }
 
+    /// The cells of columns with the same name become an array.
+    fn attributes(&self, cells: &Cells) -> BTreeMap<String, Value> {
         let mut attributes = BTreeMap::new();
-        let mut values = Vec::new();
+        let mut level = None;
         for column in &self.attribute_columns {
-            let value = text(&row[column.index]);
-            if value.is_empty() {
+            let text = cell_text(cells, column.index);
+            if text.is_empty() {
                 continue;
             }
             if column.is_level {
-                attributes.entry("level".to_owned()).or_insert_with(|| value.clone());
+                level = level.or(level_of_word(&text));
             }
-            attributes.insert(column.key.clone(), value.clone());
-            values.push(value);
+            match attributes.entry(column.key.clone()).or_insert(Value::Null) {
+                value @ Value::Null => *value = text.into(),
+                Value::Array(values) => values.push(text.into()),
+                first => *first = Value::Array(vec![first.take(), text.into()]),
+            }
         }
-        let body = match self.message_column {
-            Some(column) => row[column].trim_ascii().to_vec(),
-            None => values.join(" ").into_bytes(),
-        };
-        let time = time_text(&self.names, &row, &self.time_columns);
-        Entry { time: Some(time), attributes, ..Entry::new(line, Ok(body)) }
+        if let Some(level) = level {
+            attributes.entry("level".to_owned()).or_insert_with(|| level.into());
+        }
+        attributes
+    }
+
+    fn resembles_row(&self, line: &[u8]) -> bool {
+        let cells = rows::split(line, self.separator);
+        cells.len() >= self.width && self.timestamps.in_value(&self.time.text(&cells)).is_some()
     }
 }
 
-fn is_time_name(name: &str) -> bool {
-    let name = simplified(name);
-    TIME_NAMES.iter().any(|part| name.contains(part))
-        || timestamps::field_names(None).any(|field| field == name)
+/// Returns the cells of the header and of the samples.
+fn first_rows(lines: &[&Line], separator: u8) -> Vec<Cells> {
+    let mut reader = Rows::new(separator);
+    let mut rows = Vec::new();
+    for line in lines {
+        let Some(bytes) = line.bytes.clone() else { continue };
+        rows.extend(reader.push(RowLine { number: line.number, bytes, has_newline: line.has_newline }));
+        if rows.len() > SAMPLE_ROWS {
+            break;
+        }
+    }
+    rows.extend(reader.finish());
+    rows.into_iter().take(1 + SAMPLE_ROWS).map(|row| row.cells.unwrap_or_default()).collect()
 }
 
-/// Joins the cells of a row's time. A column such as `Time (UTC)` names their zone.
-fn time_text(names: &[String], row: &[Vec<u8>], columns: &[usize]) -> String {
-    let cells = Vec::from_iter(
-        columns.iter().map(|column| row.get(*column).map(|cell| text(cell)).unwrap_or_default()),
-    );
-    let is_utc = columns.iter().any(|column| names[*column].contains("UTC"));
-    cells.join(" ") + if is_utc { " UTC" } else { "" }
-}
-
-/// Returns the first column, or pair of neighbours, that has a timestamp in `row`. Those named like a time come first.
-fn time_columns(names: &[String], row: &[Vec<u8>], timestamps: &TimestampParser) -> Option<Vec<usize>> {
-    let wanted = timestamps.options.time_field.as_ref();
-    let mut columns =
-        Vec::from_iter((0..names.len()).filter(|column| wanted.is_none_or(|name| *name == names[*column])));
-    columns.sort_by_key(|column| !is_time_name(&names[*column]));
-    let choices = columns.into_iter().flat_map(|at| [vec![at], vec![at, at + 1], vec![at + 1, at]]);
-    choices.filter(|choice| choice.iter().all(|column| *column < names.len())).find(|choice| {
-        let has_timestamp =
-            |columns: &[usize]| timestamps.in_value(&time_text(names, row, columns)).is_some();
-        has_timestamp(choice) && (choice.len() == 1 || !has_timestamp(&choice[..1]))
-    })
+/// In every language, Windows' Event Viewer names the level, time, source, event id and category, but not the message.
+fn is_event_viewer(names: &[String], time: &TimeColumns, samples: &[Cells]) -> bool {
+    let is_event = |row: &Cells| row.len() == 6 && cell_text(row, 3).parse::<u16>().is_ok();
+    names.len() == 5 && time.columns == [1] && samples.iter().filter(|row| !row.is_empty()).all(is_event)
 }

@@ -12,12 +12,17 @@ pub(super) enum LineError {
     NoNewline,
     #[error("the line is partial and may still be written; import again later, or pass --finished")]
     Partial,
+    #[error(
+        "the text is not UTF-8; import again with its --encoding, such as windows-1252, or with --encoding utf-8 to \
+         replace the invalid bytes"
+    )]
+    NotUtf8,
     #[error("expected a JSON object")]
     NotAnObject,
     #[error("the file ends within the JSON object that starts here")]
     UnclosedObject,
-    #[error("a quote in this row is not closed, so the lines up to {last_line} are not imported")]
-    UnclosedQuote { last_line: u64 },
+    #[error("a quote in this line is not closed; close it, or pass --format text")]
+    UnclosedQuote,
     #[error(
         "the row has {cells} cells, but the header has {columns}; quote the cells that contain the separator"
     )]

@@ -11,7 +11,7 @@ use oteld_query::logql::{json_members, json_text};
 use regex::bytes::Regex;
 use serde_json::Value;
 
-use super::entries::Entry;
+use super::entries::{Details, Entry};
 use super::error::LineError;
 use super::lines::{LINE_BYTES_MAX, Line, TOO_LONG};
 use super::timestamps;
@@ -138,14 +138,20 @@ pub(super) fn records(entry: Entry, time_field: Option<&str>) -> Vec<Entry> {
         return vec![entry];
     };
     let members = json_members(&text);
-    if let Some(listed) = listed(entry.position.line, &members, time_field).filter(|_| entry.is_complete) {
+    let is_lossy = matches!(text, Cow::Owned(_));
+    if let Some(mut listed) = listed(entry.position.line, &members, time_field).filter(|_| entry.is_complete)
+    {
+        for record in &mut listed {
+            record.details.is_lossy = is_lossy;
+        }
         return listed;
     }
     let id = id_of(&members);
     // journalctl varies the order of the keys.
     let is_journal = value_of(&members, JOURNAL_ID).is_some() && is_whole(&text);
     let sorted = is_journal.then(|| sorted(&members));
-    vec![Entry { id, content: sorted.map_or(entry.content, Ok), ..entry }]
+    let details = Details { is_lossy, ..Details::default() };
+    vec![Entry { id, content: sorted.map_or(entry.content, Ok), details, ..entry }]
 }
 
 /// [`json_members`] ends silently at an error, so the members of a malformed object are not all of its content.
@@ -192,16 +198,21 @@ fn listed(line: u64, members: &Members<'_>, time_field: Option<&str>) -> Option<
         let event = is_whole(&text).then(|| cloudwatch_event(line, &members)).flatten();
         let mut record = event.unwrap_or_else(|| Entry { id: id_of(&members), ..object });
         for (key, value) in &shared {
-            record.attributes.entry(key.clone()).or_insert_with(|| value.clone());
+            record.details.attributes.entry(key.clone()).or_insert_with(|| value.clone());
         }
         records.push(record);
     }
     Some(records)
 }
 
-fn attributes(members: &Members<'_>, except: &[&str]) -> BTreeMap<String, String> {
+fn attributes(members: &Members<'_>, except: &[&str]) -> BTreeMap<String, Value> {
     let others = members.iter().filter(|(key, _)| !except.contains(&&**key));
-    others.map(|(key, value)| (key.to_string(), json_text(value).into_owned())).collect()
+    others.map(|(key, value)| (key.to_string(), attribute(value))).collect()
+}
+
+fn attribute(source: &str) -> Value {
+    let nested = source.starts_with(['{', '[']).then(|| serde_json::from_str(source).ok()).flatten();
+    nested.unwrap_or_else(|| json_text(source).into())
 }
 
 /// Unwraps an event of CloudWatch Logs, whose `message` is the application's line.
@@ -210,12 +221,15 @@ fn cloudwatch_event(line: u64, members: &Members<'_>) -> Option<Entry> {
         value_of(members, "timestamp").filter(|time| time.bytes().all(|byte| byte.is_ascii_digit()))?;
     let message = json_text(value_of(members, "message")?);
     let mut attributes = attributes(members, &["timestamp", "message", "ingestionTime"]);
-    let is_unique = |key: &&str| attributes.get(*key).is_some_and(|id| id.len() >= EVENT_ID_BYTES_MIN);
+    let is_unique = |key: &&str| {
+        attributes.get(*key).and_then(Value::as_str).is_some_and(|id| id.len() >= EVENT_ID_BYTES_MIN)
+    };
     let id = ["id", "eventId"].into_iter().find(is_unique).and_then(|key| attributes.remove(key));
+    let id = id.as_ref().and_then(Value::as_str).map(str::to_owned);
     Some(Entry {
         time: Some(time.to_owned()),
         id,
-        attributes,
+        details: Details { attributes, ..Details::default() },
         ..Entry::new(line, Ok(message.trim_end_matches(['\r', '\n']).into()))
     })
 }

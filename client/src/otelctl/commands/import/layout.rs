@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-/// The text that can precede the timestamp of a header: a syslog priority, a level, a weekday and brackets.
+/// The text that can precede the timestamp of a header: a syslog priority, Redis' process and role, a level, a weekday and brackets.
 static HEADER_PREFIX: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x-u)
-        ^ (?: <\d+> (?: 1\  )? )?
+        ^ (?: <\d+> (?: 1\  )? | \d+:[CMSX]\  )?
         (?: \ {0,3} \[? (?: TRACE | DEBUG | INFO | NOTICE | WARN | WARNING | ERROR | SEVERE | CRITICAL | FATAL | [DIWEF], )
             [\]:|\t\ -]+ )?
         \[? (?: (?: Mon | Tue | Wed | Thu | Fri | Sat | Sun ) ,?\  )? $";
@@ -47,12 +47,14 @@ pub(super) struct Layout {
     separator: Option<char>,
     /// Whether an offset or the name of a zone follows the time.
     has_zone: bool,
+    /// Whether the clock has 12 hours.
+    has_half: bool,
 }
 
 impl Layout {
     /// Returns a layout that does not depend on a position, such as that of a field.
     pub(super) fn of(form: Form, is_header: bool) -> Self {
-        Layout { is_header, form, words: 0, separator: None, has_zone: false }
+        Layout { is_header, form, words: 0, separator: None, has_zone: false, has_half: false }
     }
 
     /// Returns the layout of a timestamp that follows `prefix`; `None` if it is part of a sentence.
@@ -62,11 +64,15 @@ impl Layout {
         let words = WORD.find_iter(prefix).count() + usize::from(!is_header && is_indented(prefix));
         let separator = prefix.trim_end().chars().next_back().filter(char::is_ascii_punctuation);
         let is_prose = PROSE.iter().any(|word| word.eq_ignore_ascii_case(last_word));
-        (!is_prose).then_some(Layout { is_header, form, words, separator, has_zone: false })
+        (!is_prose).then_some(Layout { is_header, form, words, separator, has_zone: false, has_half: false })
     }
 
     pub(super) fn with_zone(self, has_zone: bool) -> Self {
         Layout { has_zone, ..self }
+    }
+
+    pub(super) fn with_half(self, has_half: bool) -> Self {
+        Layout { has_half, ..self }
     }
 
     /// Returns whether this may be the `usual` layout with a longer or shorter prefix, such as another thread name.

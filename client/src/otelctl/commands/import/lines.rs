@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use anyhow::anyhow;
-use encoding_rs::Encoding;
+use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
 
@@ -16,6 +16,53 @@ pub(super) const LINE_BYTES_MAX: u64 = 64 << 20;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// A format that the import does not read, and the bytes at an offset by which its files are recognized.
+struct Signature {
+    offset: usize,
+    bytes: &'static [u8],
+    /// The format and the remedy.
+    advice: &'static str,
+}
+
+const SIGNATURES: [Signature; 8] = [
+    Signature { offset: 0, bytes: b"\xfd7zXZ\0", advice: "compressed with xz; decompress it with `xz -dk`" },
+    Signature {
+        offset: 4,
+        bytes: b"1AY&SY",
+        advice: "compressed with bzip2; decompress it with `bzip2 -dk`",
+    },
+    Signature {
+        offset: 0,
+        bytes: b"\x04\x22\x4d\x18",
+        advice: "compressed with LZ4; decompress it with `lz4 -d`",
+    },
+    Signature {
+        offset: 0,
+        bytes: b"PK\x03\x04",
+        advice: "a zip archive or a workbook; extract its files, or save it as CSV",
+    },
+    Signature { offset: 0, bytes: b"7z\xbc\xaf", advice: "a 7z archive; extract its files" },
+    Signature { offset: 256, bytes: b"\0ustar", advice: "a tar archive; extract its files with `tar -xf`" },
+    Signature {
+        offset: 0,
+        bytes: b"ElfFile\0",
+        advice: "an event log of Windows; save it as CSV in Event Viewer",
+    },
+    Signature {
+        offset: 0,
+        bytes: b"LPKSHHRH",
+        advice: "a journal; import the output of `journalctl -o json --file`",
+    },
+];
+
+/// Fails if the first line of a file is the start of an archive, or of another known binary format.
+pub(super) fn check_signature(line: &[u8]) -> anyhow::Result<()> {
+    match SIGNATURES.iter().find(|of| line.get(of.offset..).is_some_and(|rest| rest.starts_with(of.bytes))) {
+        Some(Signature { advice, .. }) => Err(anyhow!("the file is {advice}")),
+        None => Ok(()),
+    }
+}
 
 pub(super) type Input = Box<dyn Read + Send>;
 
@@ -58,7 +105,7 @@ impl Lines {
         };
         // UTF-8 passes unchecked, because a container runtime can divide a line within a character.
         let text = DecodeReaderBytesBuilder::new()
-            .encoding(encoding)
+            .encoding(encoding.filter(|encoding| *encoding != UTF_8))
             .bom_override(true)
             .utf8_passthru(true)
             .build(decoded);

@@ -11,10 +11,13 @@ mod source;
 mod container;
 mod lines;
 mod feed;
+mod margin;
 mod layout;
 mod zones;
 mod timestamps;
 mod json;
+mod rows;
+mod time_columns;
 mod csv;
 mod entries;
 mod text;
@@ -130,8 +133,8 @@ impl FileImport<'_> {
             .and_then(Checkpoint::load::<(Cursor, Summary)>);
         let cursor = saved.as_ref().map(|(cursor, _)| *cursor);
         let reader = Reader::open(path, parsing, cursor, self.ends.iter().copied().collect(), &report.bar)?;
-        if let Some(line) = reader.header_after_title() {
-            report.note(&format!("the lines before the header in line {line} are not imported"));
+        for note in reader.notes() {
+            report.note(&note);
         }
         if let Some((cursor, summary)) = saved.filter(|(cursor, _)| *cursor == reader.start) {
             report.summary = summary;

@@ -49,7 +49,7 @@ pub(super) struct Parsing {
     /// Read the files in this format instead of detecting it.
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
-    /// Decode the files from this encoding, such as windows-1252 (default: UTF-8, or UTF-16 with a byte order mark).
+    /// Decode the files from this encoding, such as windows-1252 (default: valid UTF-8, or UTF-16 with a byte order mark).
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Recognize the input in a later import by this name (default: the host and the path; a pipe is always new).

@@ -13,9 +13,11 @@ use oteld_client::import::ImportRequest;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::entries::{Entries, Entry, Position, is_decisive};
+use super::entries::{Details, Entries, Entry, Position, is_decisive};
+use super::error::LineError;
 use super::feed::{Event, Feed, look_ahead};
 use super::lines::{Input, Lines};
+use super::margin::Margin;
 use super::options::{Format, Parsing};
 use super::records::{Joiner, Record};
 use super::report::{Items, Problem};
@@ -112,6 +114,7 @@ impl Opened {
             ),
             _ => {}
         }
+        self.timestamps.margin = Margin::of(&Vec::from_iter(head.iter().filter_map(|entry| entry.text())));
         let survey = Survey::new(head, &self.timestamps);
         if options.date_order.is_none() {
             let reopen = || Opened::new(path, &options, &ProgressBar::hidden());
@@ -183,9 +186,9 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Returns the number of a table's header line, if other lines precede it.
-    pub(super) fn header_after_title(&self) -> Option<u64> {
-        self.input.entries.header_after_title()
+    /// Returns what the operator should know about the reading of the whole file.
+    pub(super) fn notes(&self) -> Vec<String> {
+        self.input.entries.notes()
     }
 
     /// Returns false if the file has changed before `position`.
@@ -264,6 +267,14 @@ impl Reader {
         while let Some(mut record) = self.next_record(chunk.lines > 0) {
             chunk.lines += record.line_count;
             chunk.end = record.end.map(|(position, state)| Cursor { position, text: Some(state) });
+            let body = String::from_utf8_lossy(&record.body);
+            let has_encoding = self.input.timestamps.options.encoding.is_some();
+            let is_damaged = matches!(body, Cow::Owned(_))
+                || (has_encoding || record.details.is_lossy) && has_replacement(&body, &record.details);
+            // An import with the right encoding would store a damaged record twice. A pipe may not be repeatable.
+            if is_damaged && !has_encoding && !self.input.is_pipe {
+                record.time = record.time.and(Err(LineError::NotUtf8));
+            }
             let time = match record.time {
                 Ok(time) => time,
                 Err(cause) => {
@@ -272,12 +283,8 @@ impl Reader {
                 }
             };
             chunk.problems.append(&mut record.warnings);
-            let body = String::from_utf8_lossy(&record.body);
-            let mut values = record.attributes.values();
-            if matches!(body, Cow::Owned(_))
-                || values.any(|value| value.contains(char::REPLACEMENT_CHARACTER))
-            {
-                let cause = "invalid UTF-8 was replaced by U+FFFD; --encoding names another encoding, such as windows-1252";
+            if is_damaged {
+                let cause = "invalid bytes were replaced by U+FFFD; --encoding names another encoding, such as windows-1252";
                 chunk.problems.push(Problem::warning(*record.lines.start(), cause.to_owned()));
             }
             if batch.push(&record, &self.source, time, &body) {
@@ -288,6 +295,11 @@ impl Reader {
         chunk.file_end = self.file_end;
         (chunk.lines > 0).then_some(chunk)
     }
+}
+
+fn has_replacement(body: &str, details: &Details) -> bool {
+    let attributes = serde_json::to_string(&details.attributes).unwrap_or_default();
+    [body, &attributes].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER))
 }
 
 /// A stray NUL, or padding at the end, leaves a line text.

@@ -3,7 +3,7 @@
 //! A record gets its time and identity at its first line, and only earlier lines decide whether a line starts a record.
 //! No record continues past the point at which an earlier import ended, so a file that grows changes no stored record.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
@@ -11,7 +11,7 @@ use oteld_query::logql::stated_level;
 use regex::bytes::Regex;
 
 use super::container::{Output, Stream};
-use super::entries::{Entry, Position};
+use super::entries::{Details, Entry, Position};
 use super::error::LineError;
 use super::report::Problem;
 use super::text::{LineTime, NO_TIMESTAMP, TextState};
@@ -61,7 +61,7 @@ pub(super) struct Record {
     /// Unix nanoseconds, or the reason why the record is not imported.
     pub(super) time: Result<u64, LineError>,
     pub(super) body: Vec<u8>,
-    pub(super) attributes: BTreeMap<String, String>,
+    pub(super) details: Details,
     /// The numbers of the first and the last line. Lines of another stream can lie between them.
     pub(super) lines: RangeInclusive<u64>,
     pub(super) line_count: u64,
@@ -92,13 +92,19 @@ struct Pending {
 struct Piece {
     number: u64,
     content: Vec<u8>,
+    /// The length of the indentation that the whole file has.
+    indentation_len: usize,
     stream: Option<Stream>,
     is_partial: bool,
     time: LineTime,
-    attributes: BTreeMap<String, String>,
+    details: Details,
 }
 
 impl Piece {
+    fn unindented(&self) -> &[u8] {
+        &self.content[self.indentation_len..]
+    }
+
     fn written_unix_nano(&self) -> Option<u64> {
         if let LineTime::Written(time) = self.time { Some(time) } else { None }
     }
@@ -114,7 +120,7 @@ impl Pending {
             _ if self.is_partial => true,
             _ if is_json => false,
             LineTime::Own(..) | LineTime::Failed(_) | LineTime::Doubtful => false,
-            LineTime::Absent => has_timestamps || self.is_stack_trace_with(&piece.content),
+            LineTime::Absent => has_timestamps || self.is_stack_trace_with(piece.unindented()),
             LineTime::Written(time) => !self.has_paused(time) && self.is_stack_trace_with(&piece.content),
         }
     }
@@ -139,8 +145,8 @@ impl Pending {
     /// Adds a further line, which takes the record's time. Only for a stack trace is that beyond doubt.
     fn continue_with(&mut self, piece: Piece) {
         let is_doubtful = matches!(piece.time, LineTime::Absent)
-            && !EXCEPTION.is_match(&piece.content)
-            && !self.is_stack_trace_with(&piece.content);
+            && !EXCEPTION.is_match(piece.unindented())
+            && !self.is_stack_trace_with(piece.unindented());
         self.append(piece);
         if is_doubtful {
             self.warn(NO_TIMESTAMP);
@@ -159,7 +165,7 @@ impl Pending {
         record.body.extend(&piece.content);
         record.lines = *record.lines.start()..=piece.number;
         record.line_count += 1;
-        self.has_traceback |= piece.content.starts_with(PYTHON_TRACEBACK);
+        self.has_traceback |= piece.unindented().starts_with(PYTHON_TRACEBACK);
         self.written_unix_nano = piece.written_unix_nano();
         (self.is_partial, self.blank_lines) = (piece.is_partial, 0);
     }
@@ -246,7 +252,7 @@ impl Joiner {
         self.bytes_read += bytes;
     }
 
-    fn read(&self, Entry { position, content, time, attributes, .. }: Entry) -> Piece {
+    fn read(&mut self, Entry { position, content, time, details, .. }: Entry) -> Piece {
         let number = position.line;
         let (time, content) = match (content, time) {
             (Err(cause), _) => (LineTime::Failed(cause), Vec::new()),
@@ -255,14 +261,24 @@ impl Joiner {
                 if let Some(Output { time_unix_nano, stream, content, is_partial, mut attributes }) =
                     Output::parse(&line)
                 {
-                    attributes.insert("log.iostream".to_owned(), stream.name().to_owned());
+                    attributes.insert("log.iostream".to_owned(), stream.name().into());
+                    let details = Details { attributes, ..details };
                     let time = LineTime::Written(time_unix_nano);
-                    return Piece { number, content, stream: Some(stream), is_partial, time, attributes };
+                    return Piece {
+                        number,
+                        content,
+                        indentation_len: 0,
+                        stream: Some(stream),
+                        is_partial,
+                        time,
+                        details,
+                    };
                 }
                 (self.state.time_of(&String::from_utf8_lossy(&line), &self.timestamps), line)
             }
         };
-        Piece { number, content, stream: None, is_partial: false, time, attributes }
+        let indentation_len = self.timestamps.margin.indentation_len(&content);
+        Piece { number, content, indentation_len, stream: None, is_partial: false, time, details }
     }
 
     /// Ends all records, except those whose last line is partial.
@@ -303,12 +319,13 @@ impl Joiner {
         let has_given_time = self.timestamps.options.time_unix_nano.is_some() && !self.state.has_timestamps();
         let is_untimed = matches!(piece.time, LineTime::Absent) && !has_given_time;
         let warning = piece.time.warning().or(is_untimed.then_some(NO_TIMESTAMP));
-        let warnings = Vec::from_iter(warning.map(|cause| Problem::warning(number, cause.to_owned())));
+        let causes = warning.map(str::to_owned).into_iter().chain(piece.details.warning.take());
+        let warnings = Vec::from_iter(causes.map(|cause| Problem::warning(number, cause)));
         let record = Record {
             identity,
             time: self.state.next_time(&piece.time),
             body: Vec::new(),
-            attributes: std::mem::take(&mut piece.attributes),
+            details: std::mem::take(&mut piece.details),
             lines: number..=number,
             line_count: 0,
             warnings,

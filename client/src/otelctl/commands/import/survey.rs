@@ -18,6 +18,9 @@ use crate::output::text::abbreviated;
 /// An error shows this much of a line.
 const SHOWN_CHARS_MAX: usize = 160;
 
+/// A suffix belongs to the file's format if its lines outnumber those without any by more than this factor.
+const SUFFIX_MAJORITY: usize = 2;
+
 /// The default layout of Spark and Hadoop's tools, whose date starts with a year of two digits.
 static SPARK_HEADER: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?-u)^\d\d/\d\d/\d\d \d\d:\d\d:\d\d [A-Z]{4,5} [\w.$]+: ").expect("the pattern is valid")
@@ -37,8 +40,22 @@ fn written(entry: &Entry) -> Option<u64> {
 
 fn timestamp(entry: &Entry, timestamps: &TimestampParser) -> Option<Timestamp> {
     match &entry.time {
-        Some(time) => timestamps.in_value(time),
-        None => timestamps.find(&entry.text()?),
+        Some(time) => timestamps.in_cell(time),
+        None => timestamps.find(timestamps.margin.strip(&entry.text()?).text),
+    }
+}
+
+/// Removes the suffixes that are too rare to belong to the file's format.
+fn strip_rare_suffixes(found: &mut [Option<Timestamp>]) {
+    let is_rare = Vec::from_iter(found.iter().map(|timestamp| {
+        let Some(suffix) = timestamp.as_ref().and_then(|of| of.suffix.as_ref()) else { return false };
+        let all = found.iter().flatten();
+        let with = all.clone().filter(|of| of.suffix.as_ref().is_some_and(|other| other.text == suffix.text));
+        let without = all.filter(|of| of.layout == suffix.without.layout);
+        with.count() <= SUFFIX_MAJORITY * without.count()
+    }));
+    for (timestamp, _) in found.iter_mut().zip(is_rare).filter(|(_, is_rare)| *is_rare) {
+        *timestamp = timestamp.take().and_then(|of| of.suffix).map(|suffix| suffix.without);
     }
 }
 
@@ -47,10 +64,13 @@ impl<'a> Survey<'a> {
         let mut found = Vec::new();
         for entry in head.iter().filter(|entry| entry.time.is_some() || written(entry).is_none()) {
             let timestamp = timestamp(entry, timestamps);
-            if timestamp.is_some() || entry.text().is_some_and(|text| !is_indented(&text)) {
+            if timestamp.is_some()
+                || entry.text().is_some_and(|text| !is_indented(timestamps.margin.strip(&text).text))
+            {
                 found.push(timestamp);
             }
         }
+        strip_rare_suffixes(&mut found);
         let usual = Layout::usual(&Vec::from_iter(found.iter().map(|of| of.as_ref().map(|of| of.layout))));
         let own = found.into_iter().flatten().filter(|of| of.layout.is_header || Some(of.layout) == usual);
         Survey { head, usual, own: own.collect() }

@@ -10,14 +10,14 @@ use oteld_client::import::ImportRequest;
 use oteld_types::Signal;
 use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::entries::Position;
 use super::error::LineError;
 use super::layout::Layout;
 use super::records::{Identity, Record};
-use super::timestamps::TimestampParser;
+use super::timestamps::{Timestamp, TimestampParser};
 use super::zones::{Assumption, Moment};
 use crate::output::text::abbreviated;
 
@@ -34,8 +34,21 @@ const SHOWN_CHARS_MAX: usize = 40;
 pub(super) const NO_TIMESTAMP: &str = "the line has no recognized timestamp, and gets the time of its neighbour; --time-format describes other formats";
 
 /// Returns OTLP/JSON attributes.
-fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Value {
-    pairs.into_iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
+fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a Value)>) -> Value {
+    pairs.into_iter().map(|(key, value)| json!({ "key": key, "value": any_value(value) })).collect()
+}
+
+/// Numbers become strings, to which masks apply.
+fn any_value(value: &Value) -> Value {
+    match value {
+        Value::Null => json!({}),
+        Value::String(text) => json!({ "stringValue": text }),
+        Value::Bool(_) | Value::Number(_) => json!({ "stringValue": value.to_string() }),
+        Value::Array(values) => {
+            json!({ "arrayValue": { "values": Value::from_iter(values.iter().map(any_value)) } })
+        }
+        Value::Object(members) => json!({ "kvlistValue": { "values": key_values(members) } }),
+    }
 }
 
 /// What a line says about its time.
@@ -64,6 +77,14 @@ impl LineTime {
                 "the local time occurs twice, and is a few minutes before the previous one; it is assumed that the clocks \
                  went back here, and not that the line is out of order",
             ),
+            LineTime::Own(Moment { assumption: Some(Assumption::SuffixIsText), .. }, _) => Some(
+                "the word after the time may be a zone, AM or PM, but the other lines have none, so it is taken for part \
+                 of the message; check --time-zone",
+            ),
+            LineTime::Own(Moment { assumption: Some(Assumption::SuffixIsTime), .. }, _) => Some(
+                "the word after the time is taken for a zone, AM or PM, although the other lines have none, because the \
+                 line then follows the previous one",
+            ),
             LineTime::Doubtful => Some(
                 "the timestamp has another format than the file's and does not follow the previous one, whose time the \
                  line gets; check --time-zone",
@@ -82,12 +103,14 @@ pub(super) struct TextState {
     /// The layouts of the file's first lines, and of the last timestamp.
     usual_layout: Option<Layout>,
     last_layout: Option<Layout>,
+    /// A hash of the label of the last line with a timestamp.
+    last_writer: Option<u64>,
 }
 
 impl TextState {
     /// `time_unix_nano` applies to the lines before the first timestamp.
     pub(super) fn new(time_unix_nano: u64, usual_layout: Option<Layout>) -> Self {
-        TextState { recent: [(time_unix_nano, 0); _], usual_layout, last_layout: None }
+        TextState { recent: [(time_unix_nano, 0); _], usual_layout, last_layout: None, last_writer: None }
     }
 
     pub(super) fn has_timestamps(&self) -> bool {
@@ -102,7 +125,7 @@ impl TextState {
 
     /// Reads the timestamp that a format keeps apart from the message.
     pub(super) fn time_of_value(&self, value: &str, timestamps: &TimestampParser) -> LineTime {
-        let Some(timestamp) = timestamps.in_value(value) else {
+        let Some(timestamp) = timestamps.in_cell(value) else {
             return LineTime::Failed(LineError::NotATimestamp { text: abbreviated(value, SHOWN_CHARS_MAX) });
         };
         let resolved = timestamps.resolve(&timestamp, self.reference(timestamps));
@@ -127,13 +150,54 @@ impl TextState {
     }
 
     /// Decides whether the next line has a time of its own.
-    pub(super) fn time_of(&self, line: &str, timestamps: &TimestampParser) -> LineTime {
-        let Some(timestamp) = timestamps.find(line) else { return self.time_of_indented(line, timestamps) };
+    pub(super) fn time_of(&mut self, line: &str, timestamps: &TimestampParser) -> LineTime {
+        let line = timestamps.margin.strip(line);
+        let Some(timestamp) = timestamps.find(line.text) else {
+            return self.time_of_indented(line.text, timestamps);
+        };
+        // Each container has its own format and its own order, so another one's lines say nothing about this one.
+        let writer = line.label.map(|label| xxh3_64(label.as_bytes()));
+        let is_new_writer = writer != self.last_writer;
+        let own_layout = if writer.is_some() { self.last_layout } else { self.usual_layout };
+        let time = self
+            .time_with_unusual_suffix(&timestamp, own_layout.filter(|_| !is_new_writer), timestamps)
+            .unwrap_or_else(|| self.time_of_timestamp(&timestamp, is_new_writer, timestamps));
+        if matches!(time, LineTime::Own(..)) {
+            self.last_writer = writer;
+        }
+        time
+    }
+
+    /// Reads a timestamp that has the `expected` layout without its suffix, as in `10:00:00 CAT scan`.
+    fn time_with_unusual_suffix(
+        &self,
+        timestamp: &Timestamp,
+        expected: Option<Layout>,
+        timestamps: &TimestampParser,
+    ) -> Option<LineTime> {
+        let bare = &timestamp.suffix.as_ref().filter(|of| Some(of.without.layout) == expected)?.without;
+        let without = timestamps.resolve(bare, self.reference(timestamps)).ok()?;
+        let moment = match timestamps.resolve(timestamp, self.reference(timestamps)) {
+            Ok(with) if with.unix_nano == without.unix_nano => with,
+            Ok(with) if self.is_near(with) && !self.is_near(without) => {
+                Moment { assumption: Some(Assumption::SuffixIsTime), ..with }
+            }
+            _ => Moment { assumption: Some(Assumption::SuffixIsText), ..without },
+        };
+        Some(LineTime::Own(moment, bare.layout))
+    }
+
+    fn time_of_timestamp(
+        &self,
+        timestamp: &Timestamp,
+        is_new_writer: bool,
+        timestamps: &TimestampParser,
+    ) -> LineTime {
         let layout = timestamp.layout;
         let is_expected = [self.usual_layout, self.last_layout].contains(&Some(layout));
         let (previous, _) = self.recent[0];
-        let is_first = !self.has_timestamps();
-        let resolved = timestamps.resolve(&timestamp, self.reference(timestamps));
+        let is_first = is_new_writer || !self.has_timestamps();
+        let resolved = timestamps.resolve(timestamp, self.reference(timestamps));
         if !is_expected && !layout.is_header {
             let is_similar = self.usual_layout.is_some_and(|usual| layout.resembles(usual));
             let moment = resolved.ok().filter(|moment| is_similar && self.is_near(*moment));
@@ -187,8 +251,10 @@ pub(super) struct TextBatch {
 
 impl TextBatch {
     pub(super) fn new(resource: &BTreeMap<String, String>) -> Self {
+        let resource =
+            Map::from_iter(resource.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
         TextBatch {
-            resource: json!({ "attributes": key_values(resource) }).to_string(),
+            resource: json!({ "attributes": key_values(&resource) }).to_string(),
             ..TextBatch::default()
         }
     }
@@ -201,13 +267,16 @@ impl TextBatch {
             }
             Identity::Own(id) => ImportUid { source: xxh3_64(id.as_bytes()), index: 0, content: 0 },
         };
-        let mut attributes = record.attributes.clone();
-        attributes.entry(UID_ATTRIBUTE.to_owned()).or_insert_with(|| uid.to_string());
+        let mut attributes = record.details.attributes.clone();
+        let body = if record.details.has_map_body {
+            json!({ "kvlistValue": { "values": key_values(&attributes) } })
+        } else {
+            json!({ "stringValue": body })
+        };
+        attributes.entry(UID_ATTRIBUTE.to_owned()).or_insert_with(|| uid.to_string().into());
         let attributes = key_values(&attributes);
-        let body = Value::from(body);
-        let json = format!(
-            r#"{{"timeUnixNano":"{time_unix_nano}","body":{{"stringValue":{body}}},"attributes":{attributes}}}"#
-        );
+        let json =
+            format!(r#"{{"timeUnixNano":"{time_unix_nano}","body":{body},"attributes":{attributes}}}"#);
         self.bytes += json.len();
         let lines = record.lines.clone();
         self.records.push(EncodedRecord { lines, line_count: record.line_count, time_unix_nano, json });

@@ -8,11 +8,12 @@ use std::sync::LazyLock;
 use chrono::format::{Parsed, StrftimeItems, parse, parse_and_remainder};
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, TimeDelta};
 use oteld_query::logql::{json_members, json_text};
-use regex::Regex;
+use regex::{Match, Regex};
 
 use super::date_order::NumericDate;
 use super::error::LineError;
 use super::layout::{Form, Layout, is_indented};
+use super::margin::Margin;
 use super::options::Parsing;
 use super::zones::{self, Assumption, Moment};
 
@@ -21,7 +22,7 @@ const PREFIX_BYTES: usize = 128;
 const TIMESTAMP_BYTES_MAX: usize = 96;
 
 /// The timestamp fields of JSON and logfmt lines, in order of preference.
-const FIELDS: [&str; 19] = [
+const FIELDS: [&str; 20] = [
     "@timestamp",
     "timestamp",
     "time",
@@ -39,6 +40,7 @@ const FIELDS: [&str; 19] = [
     "Time",
     "eventTime",
     "TimeGenerated",
+    "TimeCreated",
     "created_at",
     "createdAt",
 ];
@@ -60,14 +62,18 @@ const DATES: [&str; 11] = [
 /// The format of access logs, whose timestamp follows the client and the user.
 const ACCESS_LOG_DATE: &str = "%d/%b/%Y";
 
+/// The words for AM and PM in other languages: Chinese, Japanese, Korean, German, Czech, Greek, Turkish and Arabic.
+const MORNINGS: [&str; 9] = ["上午", "午前", "오전", "vorm.", "dop.", "π.μ.", "πμ", "ÖÖ", "ص"];
+const AFTERNOONS: [&str; 9] = ["下午", "午後", "오후", "nachm.", "odp.", "μ.μ.", "μμ", "ÖS", "م"];
+
 static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x-u)
         (?: \b (?<date> \d{4}[-/.]\d\d?[-/.]\d\d? | \d\d?[-/\ ]MONTH[-/\ ]\d{4} | MONTH\ +\d\d? (?: ,?\ \d{4} )? )
-          | \b (?<numeric> \d\d?[-/.]\d\d?[-/.] (?: \d{4} | \d\d ) )
+          | \b (?<numeric> \d\d?[-/.] \ ?\d\d?[-/.] \ ?(?: \d{4} | \d\d ) )
           | ^ (?<short> [IWEF]\d{4} | \d\d-\d\d ) )
         (?<joint> [T:\t] | \ (?: @ | at )\  | ,?\ + )
-        (?<clock> (?<hour> \d\d? ) :\d\d? (?<seconds> :\d\d? (?<fraction> [.,]\d+ )? )? )
-        (?: \ ?(?<half> [AP]M | [ap]m ) \b )?
+        (?<hour> \d\d? ) (?<minutes> :\d\d? (?<seconds> :\d\d? (?<fraction> [.,]\d+ )? )? )
+        (?: \ *(?<half> (?i: [ap] (?: \.\ ? )? m ) \b \.? | (?u: HALF ) ) )?
         (?: (?: \ ?(?: UTC | GMT ) )? (?<attached> [+-][01]\d (?: :?[0-5]\d )? ) \b
           | \ (?<zone> [+-][01]\d (?: :[0-5]\d | 00 | 30 | 45 )? ) \b
           | \ ?(?: UTC | GMT ) (?<sign> [+-] ) (?<hours> \d (?: :\d\d )? ) \b
@@ -75,16 +81,19 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
         (?: \ (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
         (?: \ (?<year> 20\d\d ) \b )?";
     let month = "(?i: (?: jan | feb | mar | apr | may | jun | jul | aug | sep | oct | nov | dec ) [a-z]* )";
-    Regex::new(&pattern.replace("MONTH", month)).expect("the pattern is valid")
+    let half = Vec::from_iter(MORNINGS.into_iter().chain(AFTERNOONS).map(regex::escape)).join("|");
+    Regex::new(&pattern.replace("MONTH", month).replace("HALF", &half)).expect("the pattern is valid")
 });
 
-/// Dates without separators at the start of a line, each with its spelling in [`TIMESTAMP`]: those of ISO 8601's basic format
-/// and of glog, and that of HDFS, which a thread id and a level follow.
-static COMPACT: LazyLock<[(Regex, &str); 3]> = LazyLock::new(|| {
+/// Other notations at the start of a text, each with its usual spelling: ISO 8601's basic format, and the formats of glog,
+/// HDFS (which a thread id and a level follow), auditd and PowerShell's JSON.
+static RESPELLINGS: LazyLock<[(Regex, &str); 5]> = LazyLock::new(|| {
     [
         (r"^[\[IWEF]?(20\d\d)([01]\d)([0-3]\d)[T -](\d\d?:)", "$1-$2-$3 $4"),
         (r"^\[?(20\d\d)([01]\d)([0-3]\d)[T -]([0-2]\d)([0-5]\d)([0-5]\d)(Z|\b)", "$1-$2-$3 $4:$5:$6$7"),
         (r"^(\d\d)([01]\d)([0-3]\d) ([0-2]\d)([0-5]\d)([0-5]\d) \d+ [A-Z]{4,5} ", "20$1-$2-$3 $4:$5:$6 |"),
+        (r"^(?:node=[!-~]+ )?type=[!-~]+ msg=audit\((\d{10}\.)", "$1"),
+        (r"^/Date\((\d{13})(?:[+-]\d{4})?\)/", "$1"),
     ]
     .map(|(pattern, spelling)| {
         (Regex::new(&format!("(?-u){pattern}")).expect("the pattern is valid"), spelling)
@@ -109,6 +118,28 @@ pub(super) struct Timestamp {
     value: Value,
     /// The date, if the value lacks it because its order is not evident.
     pub(super) date: Option<NumericDate>,
+    pub(super) suffix: Option<Box<Suffix>>,
+    /// The text that follows, if the timestamp has no zone.
+    rest: String,
+}
+
+/// The end of a timestamp that could also start a message, such as `CAT`, `+10` or `PM`.
+pub(super) struct Suffix {
+    pub(super) text: String,
+    pub(super) without: Timestamp,
+}
+
+impl Timestamp {
+    fn new(layout: Layout, value: Value) -> Self {
+        Timestamp { layout, value, date: None, suffix: None, rest: String::new() }
+    }
+
+    /// Adds the reading in which `text` is not part of the timestamp.
+    fn with_suffix(self, text: &str, layout: Layout, parsed: Parsed) -> Self {
+        let value = Value::Fields(Box::new(parsed), None);
+        let without = Timestamp { date: self.date.clone(), ..Timestamp::new(layout, value) };
+        Timestamp { suffix: Some(Box::new(Suffix { text: text.to_owned(), without })), ..self }
+    }
 }
 
 enum Value {
@@ -124,12 +155,19 @@ pub(super) struct TimestampParser {
     pub(super) modified_unix_nano: u64,
     /// The last day that has begun anywhere.
     pub(super) latest_date: NaiveDate,
+    /// Callers strip it from the lines that they pass.
+    pub(super) margin: Margin,
 }
 
 impl TimestampParser {
     pub(super) fn new(options: Parsing, modified_unix_nano: u64, now_unix_nano: u64) -> Self {
         let latest = DateTime::from_timestamp_nanos(now_unix_nano as i64) + TimeDelta::hours(14);
-        TimestampParser { options, modified_unix_nano, latest_date: latest.date_naive() }
+        TimestampParser {
+            options,
+            modified_unix_nano,
+            latest_date: latest.date_naive(),
+            margin: Margin::default(),
+        }
     }
 
     /// Returns the timestamp that is most likely the time of the line.
@@ -175,7 +213,21 @@ impl TimestampParser {
     pub(super) fn in_value(&self, value: &str) -> Option<Timestamp> {
         let found =
             self.in_text(value).filter(|of| of.layout.is_header || matches!(of.value, Value::UnixNano(_)))?;
-        Some(Timestamp { layout: Layout::of(Form::Field(0), true), ..found })
+        Some(Timestamp { layout: Layout::of(Form::Field(0), true), suffix: None, ..found })
+    }
+
+    /// Returns the timestamp of a cell. A cell has no message, so any further word is a zone, even if it is unknown.
+    pub(super) fn in_cell(&self, cell: &str) -> Option<Timestamp> {
+        let mut found = self.in_value(cell)?;
+        let zone = found.rest.trim_matches([' ', '(', ')', '[', ']']);
+        if let Value::Fields(parsed, name @ None) = &mut found.value
+            && found.rest.starts_with([' ', '['])
+            && !zone.is_empty()
+            && parse(parsed, zone, StrftimeItems::new("%#z")).is_err()
+        {
+            *name = Some(zone.to_owned());
+        }
+        Some(found)
     }
 
     fn in_text(&self, text: &str) -> Option<Timestamp> {
@@ -186,8 +238,9 @@ impl TimestampParser {
         if let Some(format) = &self.options.time_format {
             return find_custom(&text, format);
         }
-        if let Some((compact, spelling)) = COMPACT.iter().find(|(compact, _)| compact.is_match(&text)) {
-            return find_known(&compact.replace(&text, *spelling));
+        if let Some((notation, spelling)) = RESPELLINGS.iter().find(|(notation, _)| notation.is_match(&text))
+        {
+            text = notation.replace(&text, *spelling).into_owned().into();
         }
         find_unix(&text).or_else(|| find_known(&text))
     }
@@ -259,6 +312,10 @@ fn logfmt_pairs(line: &str) -> Vec<(&str, &str)> {
 /// Parses a leading Unix time from 2001 to 2065 in seconds, milliseconds, microseconds or nanoseconds.
 fn find_unix(text: &str) -> Option<Timestamp> {
     let number = text.trim_start_matches(['[', '"']).split([' ', '\t', ',', ':', ']', '"', '}']).next()?;
+    // A spreadsheet rounds to a few digits, as in `1.69914E+12`.
+    if number.find("E+").is_some_and(|len| len < "1.699136000".len()) {
+        return None;
+    }
     let (number, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = whole.len() + usize::from(exponent.parse::<u8>().ok()?);
@@ -267,18 +324,14 @@ fn find_unix(text: &str) -> Option<Timestamp> {
     }
     let unix_nano = format!("{:0<19.19}", [whole, fraction].concat()).parse().ok()?;
     // An integer could also be a count or an id.
-    Some(Timestamp {
-        layout: Layout::of(Form::Unix, !fraction.is_empty()),
-        value: Value::UnixNano(unix_nano),
-        date: None,
-    })
+    Some(Timestamp::new(Layout::of(Form::Unix, !fraction.is_empty()), Value::UnixNano(unix_nano)))
 }
 
 fn find_known(text: &str) -> Option<Timestamp> {
     let found = TIMESTAMP.captures(text)?;
     let whole = found.get(0).filter(|whole| whole.start() < PREFIX_BYTES)?;
     let group = |name| found.name(name).map(|group| group.as_str());
-    let numeric = group("numeric").map(|date| NumericDate(date.to_owned()));
+    let numeric = group("numeric").map(|date| NumericDate(date.replace(' ', "")));
     let short = group("short").map(|date| date.trim_start_matches(char::is_alphabetic));
     let (index, mut parsed) = match group("date").or(short) {
         Some(date) => DATES.iter().enumerate().find_map(|(index, format)| {
@@ -302,26 +355,84 @@ fn find_known(text: &str) -> Option<Timestamp> {
 
     let padded = group("sign").zip(group("hours")).map(|(sign, hours)| format!("{sign}0{hours}"));
     let offset = group("attached").or(group("zone")).or(padded.as_deref()).or(group("utc").map(|_| "+00"));
-    let clock = found["clock"].replace(',', ".") + if group("seconds").is_some() { "" } else { ":00" };
-    let half = group("half").filter(|_| matches!(found["hour"].parse(), Ok(1..=12)));
-    let clock_format = if half.is_some() { "%I:%M:%S%.f" } else { "%H:%M:%S%.f" };
-    for (text, format) in [(Some(&*clock), clock_format), (half, "%p"), (offset, "%#z"), (year, "%Y")] {
-        if let Some(text) = text {
-            parse(&mut parsed, text, StrftimeItems::new(format)).ok()?;
-        }
+    if let Some(year) = year {
+        parsed.set_year(year.parse().ok()?).ok()?;
     }
+    let minutes = found["minutes"].replace(',', ".") + if group("seconds").is_some() { "" } else { ":00" };
+    parse(&mut parsed, &minutes, StrftimeItems::new(":%M:%S%.f")).ok()?;
+    let written_hour: i64 = found["hour"].parse().ok()?;
+    let half = found.name("half").filter(|half| written_hour <= 12 && is_whole_word(text, half));
+    let hour = half.map_or(written_hour, |half| written_hour % 12 + first_hour(half.as_str()));
 
-    let prefix = &text[..whole.start()];
-    let form = Form::Date(index, found["joint"].chars().next()?);
-    let is_access_log =
-        DATES.get(index) == Some(&ACCESS_LOG_DATE) && prefix.ends_with('[') && !is_indented(prefix);
-    let layout = if is_access_log { Layout::of(form, true) } else { Layout::after(prefix, form)? };
+    let layout = layout_at(text, whole.start(), index, found["joint"].chars().next()?)?;
     // A spreadsheet drops the seconds, but so do messages.
     if group("seconds").is_none() && !(has_year && layout.is_header) {
         return None;
     }
-    let layout = layout.with_zone(offset.or(name).is_some());
-    Some(Timestamp { layout, value: Value::Fields(Box::new(parsed), name.map(str::to_owned)), date: numeric })
+    let zoneless_layout = layout.with_half(half.is_some());
+    let zoneless = with_hour(&parsed, hour)?;
+    let mut zoned = zoneless.clone();
+    if let Some(offset) = offset {
+        parse(&mut zoned, offset, StrftimeItems::new("%#z")).ok()?;
+    }
+    let has_zone = offset.or(name).is_some();
+    let end = if has_zone || year.is_some() { whole.end() } else { half.or(found.name("minutes"))?.end() };
+    let timestamp = Timestamp {
+        date: numeric,
+        rest: if has_zone { String::new() } else { text[end..].to_owned() },
+        ..Timestamp::new(
+            zoneless_layout.with_zone(has_zone),
+            Value::Fields(Box::new(zoned), name.map(str::to_owned)),
+        )
+    };
+
+    let detached_zone = if offset.is_some() { group("zone").filter(|_| name.is_none()) } else { name };
+    if let Some(zone) = detached_zone.filter(|zone| has_year && can_start_message(zone)) {
+        return Some(timestamp.with_suffix(zone, zoneless_layout, zoneless));
+    }
+    // A clock of 24 hours has two digits.
+    match half.map(|half| half.as_str()).filter(|half| !has_zone && can_start_message(half)) {
+        Some(half) if found["hour"].len() == 2 => {
+            Some(timestamp.with_suffix(half, layout, with_hour(&parsed, written_hour)?))
+        }
+        _ => Some(timestamp),
+    }
+}
+
+/// Returns the layout of the timestamp at `start`, whose date has the format at `index` in [`DATES`].
+fn layout_at(text: &str, start: usize, index: usize, joint: char) -> Option<Layout> {
+    let (mut prefix, date) = text.split_at(start);
+    // A space in place of a leading zero is no indentation.
+    if matches!(date.as_bytes(), [b'1'..=b'9', b' ' | b'-' | b'.' | b'/', ..])
+        && let Some(unpadded) = prefix.strip_suffix(' ')
+        && (unpadded.is_empty() || unpadded.ends_with([' ', '[']))
+    {
+        prefix = unpadded;
+    }
+    let form = Form::Date(index, joint);
+    let is_access_log =
+        DATES.get(index) == Some(&ACCESS_LOG_DATE) && prefix.ends_with('[') && !is_indented(prefix);
+    if is_access_log { Some(Layout::of(form, true)) } else { Layout::after(prefix, form) }
+}
+
+/// [`TIMESTAMP`] knows only the boundaries of ASCII words.
+fn is_whole_word(text: &str, word: &Match<'_>) -> bool {
+    word.as_str().is_ascii() || !text[word.end()..].starts_with(char::is_alphanumeric)
+}
+
+/// Returns the hour at which a half of the day starts.
+fn first_hour(half: &str) -> i64 {
+    if half.starts_with(['p', 'P']) || AFTERNOONS.contains(&half) { 12 } else { 0 }
+}
+
+fn with_hour(parsed: &Parsed, hour: i64) -> Option<Parsed> {
+    let mut parsed = parsed.clone();
+    parsed.set_hour(hour).ok().map(|()| parsed)
+}
+
+/// Returns whether a zone or a half of the day is also a word or a quantity, unlike `+01`, `Asia/Tokyo` and `p.m.`.
+fn can_start_message(suffix: &str) -> bool {
+    !suffix.contains([':', '/', '.']) && !suffix.starts_with("+0") && !suffix.starts_with("-0")
 }
 
 /// Tries `format` at the start of each word.
@@ -329,19 +440,17 @@ fn find_custom(text: &str, format: &str) -> Option<Timestamp> {
     let is_start = |(at, first): &(usize, char)| {
         *at < PREFIX_BYTES && !first.is_whitespace() && !text[..*at].ends_with(char::is_alphanumeric)
     };
-    let (at, value) = text
-        .char_indices()
-        .filter(is_start)
-        .find_map(|(at, _)| Some((at, parse_custom(&text[at..], format)?)))?;
-    Some(Timestamp { layout: Layout::after(&text[..at], Form::Custom)?, value, date: None })
+    text.char_indices().filter(is_start).find_map(|(at, _)| parse_custom(text, at, format))
 }
 
-fn parse_custom(text: &str, format: &str) -> Option<Value> {
+fn parse_custom(text: &str, start: usize, format: &str) -> Option<Timestamp> {
     // chrono would skip the zone that `%Z` matches.
     let (before, after) =
         format.split_once("%Z").map_or((format, None), |(before, after)| (before, Some(after)));
     let mut parsed = Parsed::new();
-    let rest = parse_and_remainder(&mut parsed, text, StrftimeItems::new(before)).ok()?.trim_start();
+    let remainder = parse_and_remainder(&mut parsed, &text[start..], StrftimeItems::new(before)).ok()?;
+    let layout = Layout::after(&text[..start], Form::Custom)?;
+    let rest = remainder.trim_start();
     let is_in_name = |character: char| character.is_ascii_alphanumeric() || "/_+-".contains(character);
     let (name, rest) = rest.split_at(rest.find(|character| !is_in_name(character)).unwrap_or(rest.len()));
     if let Some(after) = after {
@@ -352,7 +461,14 @@ fn parse_custom(text: &str, format: &str) -> Option<Value> {
         parse_and_remainder(&mut parsed, rest, StrftimeItems::new(after)).ok()?;
     }
     let is_zone = after.is_some() && !name.is_empty() || zones::is_zone(name);
-    Some(Value::Fields(Box::new(parsed), is_zone.then(|| name.to_owned())))
+    let value = Value::Fields(Box::new(parsed.clone()), is_zone.then(|| name.to_owned()));
+    Some(match after {
+        None if !is_zone => Timestamp { rest: remainder.to_owned(), ..Timestamp::new(layout, value) },
+        None if can_start_message(name) && !["UTC", "GMT"].contains(&name) => {
+            Timestamp::new(layout.with_zone(true), value).with_suffix(name, layout, parsed)
+        }
+        _ => Timestamp::new(layout, value),
+    })
 }
 
 #[cfg(test)]
@@ -397,6 +513,17 @@ mod tests {
             "2023-11-05 03:43:20.25 GMT+5:30 ready",
             "2023-11-05 03:58:20.25 NPT ready",
             "2023-11-04 11:13:20.25 pm ready",
+            "2023-11-04 11:13:20.25 p.m. ready",
+            "2023-11-04 11:13:20.25\u{a0}p.\u{a0}m. ready",
+            "2023-11-04 11:13:20.25  P.M. CET ready",
+            "2023-11-04 11:13:20.25Pm ready",
+            "2023-11-05 12:13:20.25 a.m. +02:00 ready",
+            "Nov 04, 2023 11:13:20.25 下午 shop.Main start",
+            "2023-11-04 11:13:20.25 nachm. ready",
+            "2023-11-04 11:13:20.25 μ.μ. ready",
+            " 4 Nov 2023 23:13:20.25 ready",
+            "node=web type=LOGIN msg=audit(1699136000.250:81): pid=7",
+            r#"{"TimeCreated":"\/Date(1699136000250+0100)\/"}"#,
             "2023-11-04 23:13:20.25 -1234 rows",
             "2023-11-05T03:33:20.25+0520 ready",
             "2023-11-05 03:33:20.25 +05:20 ready",
@@ -434,6 +561,7 @@ mod tests {
             r#"{"msg":"2023-11-04 22:13:20"}"#,
             &format!("{} t=4 status=M Sat Nov 04 22:13:20 2023", "word ".repeat(30)),
             "1699136000abc",
+            "1.69914E+12 ready",
             "11-04 23:13:20 ready",
             "Nov  4 23:13 notes.txt",
             &"€".repeat(99),

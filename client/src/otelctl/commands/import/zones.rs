@@ -62,6 +62,10 @@ pub(super) enum Assumption {
     SecondOccurrence,
     /// The year is derived from the file's modification time.
     Year,
+    /// Unlike in the other lines, a word like a zone or `PM` follows the time, and is taken for part of the message.
+    SuffixIsText,
+    /// Such a word is taken for part of the timestamp, because only then does the line follow the previous one.
+    SuffixIsTime,
 }
 
 /// Returns whether this machine's clock shows UTC in every season.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::super::date_order::DateOrder;
 use super::*;
 
-fn import(content: &str) -> Vec<anyhow::Result<Chunk>> {
+pub(super) fn import(content: &str) -> Vec<anyhow::Result<Chunk>> {
     read(content.as_bytes(), None)
 }
 
@@ -13,12 +13,12 @@ fn times(chunks: &[anyhow::Result<Chunk>]) -> Vec<String> {
     records(chunks).into_iter().map(|(time, _)| format(time)).collect()
 }
 
-fn refusal(content: &str, options: &Parsing) -> String {
+pub(super) fn refusal(content: &str, options: &Parsing) -> String {
     read_with(content.as_bytes(), options, None).unwrap_err().to_string()
 }
 
 /// Returns the attributes of a text record, without its uid.
-fn attributes(request: &ImportRequest) -> BTreeMap<String, String> {
+pub(super) fn attributes(request: &ImportRequest) -> BTreeMap<String, String> {
     let body: Value = serde_json::from_slice(&request.body).unwrap();
     let pairs =
         body["resourceLogs"][0]["scopeLogs"][0]["logRecords"][0]["attributes"].as_array().unwrap().iter();
@@ -27,7 +27,7 @@ fn attributes(request: &ImportRequest) -> BTreeMap<String, String> {
     pairs.filter(|(key, _)| key != "log.record.uid").collect()
 }
 
-fn pairs<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
+pub(super) fn pairs<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
@@ -52,8 +52,42 @@ fn encodings_and_line_endings_yield_the_same_requests() {
     let options = Parsing { encoding: Some(encoding), ..Parsing::default() };
     assert_eq!(requests(&read_with(&western, &options, None).unwrap()), clean);
     let undeclared = read(&western, None);
-    assert!(problems(&undeclared).contains("--encoding"));
-    assert_eq!(requests(&undeclared)[1], clean[1], "a second import with the option recognizes this record");
+    assert!(problems(&undeclared).contains("1..=2, failed: 2, cause: \"the text is not UTF-8"));
+    assert_eq!(requests(&undeclared), clean[1..], "a second import with the option recognizes this record");
+}
+
+#[test]
+fn invalid_bytes_are_replaced_only_on_request() {
+    let lossy = Parsing { encoding: Some(encoding_rs::UTF_8), ..Parsing::default() };
+    for text in [
+        "2024-05-01 10:00:00 café\n",
+        "time,place\n2024-05-01 10:00:00,café\n",
+        "time,café\n2024-05-01 10:00:00,open\n",
+        r#"{"Records":[{"eventTime":"2024-05-01T10:00:00Z","place":"café"}]}"#,
+        r#"{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1714557600000000","MESSAGE":"café"}"#,
+    ] {
+        let (western, ..) = encoding_rs::WINDOWS_1252.encode(text);
+        let refused = read(&western, None);
+        assert!(records(&refused).is_empty() && problems(&refused).contains("not UTF-8"), "{text}");
+        let replaced = read_with(&western, &lossy, None).unwrap();
+        assert!(records(&replaced).len() == 1 && problems(&replaced).contains("U+FFFD"), "{text}");
+        let valid = import(&text.replace('é', "\u{fffd}"));
+        assert_eq!((records(&valid).len(), problems(&valid)), (1, "[]".to_owned()), "{text}");
+    }
+}
+
+#[test]
+fn archives_are_refused_by_name() {
+    let tar = [&b"a.log"[..], &[0; 252], b"ustar\0"].concat();
+    for (content, name) in [
+        (&b"\xfd7zXZ\0\0\x04"[..], "xz"),
+        (&b"BZh91AY&SY\x01"[..], "bzip2"),
+        (&b"PK\x03\x04\n\0"[..], "zip archive"),
+        (&zstd::encode_all(&tar[..], 0).unwrap()[..], "tar archive"),
+    ] {
+        let message = read_with(content, &Parsing::default(), None).unwrap_err().to_string();
+        assert!(message.contains(name) && !message.contains("--encoding"), "{message}");
+    }
 }
 
 #[test]
@@ -163,7 +197,7 @@ fn a_broken_row_fails_alone() {
     );
     assert_eq!(records(&chunks), [(START, "a".to_owned()), (START + SECOND, "c".to_owned())]);
     let problems = problems(&chunks);
-    for cause in ["Total", "has 4 cells", "lines up to 7"] {
+    for cause in ["Total", "has 4 cells", "6..=6, failed: 1, cause: \"a quote", "7..=7, failed: 1"] {
         assert!(problems.contains(cause), "{problems}");
     }
 }
@@ -174,6 +208,7 @@ fn a_banner_with_a_comma_is_no_header() {
         &Parsing::default(),
         &[(0, "Starting, please wait"), (1, "2024-05-01 10:00:00,000 INFO a")],
     );
+    assert_records(&Parsing::default(), &[(0, "db | setting the time"), (1, "db | 2024-05-01 10:00:00 a")]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod formats;
 mod repeats;
+mod tables;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -46,12 +47,12 @@ fn requests(chunks: &[anyhow::Result<Chunk>]) -> Vec<ImportRequest> {
     chunks.iter().flatten().flat_map(of_chunk).collect()
 }
 
-/// Returns the time and the body of a text record.
+/// Returns the time and the body of a text record. The body is empty if it is a map.
 fn record(request: &ImportRequest) -> (u64, String) {
     let body: Value = serde_json::from_slice(&request.body).unwrap();
     let record = &body["resourceLogs"][0]["scopeLogs"][0]["logRecords"][0];
     let time = record["timeUnixNano"].as_str().unwrap().parse().unwrap();
-    (time, record["body"]["stringValue"].as_str().unwrap().to_owned())
+    (time, record["body"]["stringValue"].as_str().unwrap_or_default().to_owned())
 }
 
 fn records(chunks: &[anyhow::Result<Chunk>]) -> Vec<(u64, String)> {
@@ -217,7 +218,8 @@ fn partial_container_lines_join_within_a_character() {
     assert_eq!(records(&chunks), [(START, "grö".to_owned())]);
     assert!(str::from_utf8(&requests(&chunks)[0].body).unwrap().contains("log.iostream"));
     assert!(records(&read(start, None)).is_empty() && problems(&read(start, None)).contains("--finished"));
-    let finished = read_with(start, &Parsing { finished: true, ..Parsing::default() }, None).unwrap();
+    let options = Parsing { finished: true, encoding: Some(encoding_rs::UTF_8), ..Parsing::default() };
+    let finished = read_with(start, &options, None).unwrap();
     assert!(records(&finished).len() == 1 && problems(&finished).contains("ends in a partial line"));
 }
 
@@ -380,11 +382,71 @@ fn an_assumed_year_is_reported_once() {
 
 #[test]
 fn a_zone_that_comes_or_goes_does_not_turn_back_time() {
-    for lines in [
-        ["2024-05-01 12:00:00 +02:00 failed", "2019-01-01 00:00:00 is not a valid date"],
-        ["2024-05-01 10:00:00 ready", "2024-05-01 10:00:00 WEST gate opened"],
+    for (lines, cause) in [
+        (["2024-05-01 12:00:00 +02:00 failed", "2019-01-01 00:00:00 is not a valid date"], "another format"),
+        (["2024-05-01 10:00:00 ready", "2024-05-01 10:00:00 +01:00 is the offset"], "another format"),
+        (["2024-05-01 10:00:00 ready", "2024-05-01 10:00:00 WEST gate opened"], "part of the message"),
     ] {
         let problems = assert_records(&Parsing::default(), &[(0, lines[0]), (1, lines[1])]);
-        assert!(problems.contains("another format"), "{problems}");
+        assert!(problems.contains(cause), "{problems}");
     }
+}
+
+#[test]
+fn words_after_the_time_are_no_zones_in_a_file_without_them() {
+    let messages = ["EAT lunch", "+11 points", "ready", "PM: suspend", "-1000 rows", "AST parsed"];
+    let lines = Vec::from_iter(
+        (0_u64..).zip(messages).map(|(at, text)| (at, format!("2024-05-01 10:{at}0:00 {text}"))),
+    );
+    let expected = Vec::from_iter(lines.iter().map(|(at, line)| (at * 600 * SECOND, line.as_str())));
+    for time_format in [None, Some("%F %T".to_owned())] {
+        let warnings = if time_format.is_none() { 5 } else { 2 };
+        let problems = assert_records(&Parsing { time_format, ..Parsing::default() }, &expected);
+        assert_eq!(problems.matches("part of the message").count(), warnings, "{problems}");
+    }
+}
+
+#[test]
+fn a_zone_counts_if_the_file_or_the_previous_line_confirms_it() {
+    let zoned = [(0, "2024-05-01 12:00:00 CAT a"), (3600 * SECOND, "2024-05-01 21:00:00 +10 b")];
+    assert_eq!(assert_records(&Parsing::default(), &zoned), "[]");
+    let mixed = [(0, "2024-05-01 10:00:00 a"), (SECOND, "2024-05-01 12:00:01 CEST b")];
+    assert!(assert_records(&Parsing::default(), &mixed).contains("is taken for a zone"));
+    let local = [(0, "2024-05-01 12:00:00 a"), mixed[1]];
+    let options = Parsing { time_zone: "Europe/Berlin".parse().ok(), ..Parsing::default() };
+    assert_eq!(assert_records(&options, &local), "[]");
+}
+
+#[test]
+fn each_container_of_a_merged_log_has_its_own_format_and_order() {
+    let hour = 3600 * SECOND;
+    let lines = [
+        (5 * hour, "2024-05-01 15:00:00 INFO a"),
+        (4 * hour, "2024-05-01 16:00:00.000 CEST [7] LOG:  b"),
+        (3 * hour, "7:M 01 May 2024 13:00:00.000 * c"),
+        (2 * hour, r#"{"time":"2024-05-01T12:00:00Z"}"#),
+        (hour, r#"::1 - - [01/May/2024:11:00:00 +0000] "GET /""#),
+        (0, "I0501 10:00:00.000000 7 main.go:9] d"),
+    ];
+    for label in ["shop-#  | ", "\x1b[33mshop_# |\x1b[0m ", "[pod/shop-#/app] "] {
+        let labelled =
+            lines.map(|(time, line)| (time, label.replace('#', &(time / hour).to_string()) + line));
+        let expected = Vec::from_iter(labelled.iter().map(|(time, line)| (*time, line.as_str())));
+        assert_eq!(assert_records(&Parsing::default(), &expected), "[]");
+    }
+}
+
+#[test]
+fn padding_and_the_indentation_of_a_file_continue_no_record() {
+    let day = 86_400 * SECOND;
+    let padded = [
+        (0, " 1/05/2024 10:00:00 a"),
+        (12 * day, "13/05/2024 10:00:00 b"),
+        (31 * day, " 1/ 6/2024 10:00:00 c"),
+    ];
+    assert_eq!(assert_records(&Parsing::default(), &padded), "[]");
+    let indented =
+        [(0, "    2024-05-01 10:00:00 a\n    \tat b"), (day, "    2024-05-02 10:00:00 c\n    untimed")];
+    let problems = assert_records(&Parsing::default(), &indented);
+    assert!(problems.contains("4..=4") && problems.matches("Problem").count() == 1, "{problems}");
 }
