@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendError, AppendResult};
-use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, MembershipOf, SnapshotMetaOf, VoteOf};
+use openraft::type_config::alias::{
+    CommittedLeaderIdOf, EntryOf, LeaderIdOf, LogIdOf, MembershipOf, SnapshotMetaOf, VoteOf,
+};
 use oteld_types::MetaId;
 use serde::{Deserialize, Serialize};
 
@@ -159,7 +161,9 @@ impl From<VoteOf<Types>> for Vote {
     }
 }
 
-impl From<Vote> for VoteOf<Types> {
+// The targets of these conversions are concrete types. With an associated type of `Types`, which is private, the compiler
+// would report a conflict with every blanket `From` in the crates that use this one.
+impl From<Vote> for openraft::impls::Vote<LeaderIdOf<Types>> {
     fn from(vote: Vote) -> Self {
         Self { leader_id: vote.leader_id.into(), committed: vote.committed }
     }
@@ -184,7 +188,7 @@ impl From<&MembershipOf<Types>> for Membership {
     }
 }
 
-impl From<Membership> for MembershipOf<Types> {
+impl From<Membership> for openraft::impls::Membership<MetaId, MetaNode> {
     fn from(membership: Membership) -> Self {
         let Membership { configs, mut nodes } = membership;
         // No release writes a voter without a record. Such a voter would count as unreachable.
@@ -206,7 +210,9 @@ impl From<EntryOf<Types>> for Entry {
     }
 }
 
-impl From<Entry> for EntryOf<Types> {
+impl From<Entry>
+    for openraft::impls::Entry<CommittedLeaderIdOf<Types>, EntryPayload<Command, MembershipOf<Types>>>
+{
     fn from(entry: Entry) -> Self {
         let payload = match entry.payload {
             Payload::Blank => EntryPayload::Blank,
