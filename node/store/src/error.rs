@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use oteld_columnar::format::IncompatibleFormat;
+use oteld_env::{Cancellation, cancellation_point};
 use oteld_types::{LogPosition, LogPrefix};
 use thiserror::Error;
 
@@ -130,4 +131,10 @@ pub(crate) fn panicked(what: &str) -> StoreError {
         what: what.to_owned(),
         reason: "the task panicked, which is a bug: please report it".to_owned(),
     }
+}
+
+/// Fails if nobody awaits this thread's blocking work. Unlike a [`cancellation_point`], it does not unwind, so that an
+/// upload can clean up.
+pub(crate) fn check_cancelled() -> Result<(), StoreError> {
+    Cancellation::default().run(cancellation_point).ok_or(StoreError::Closed)
 }

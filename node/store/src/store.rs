@@ -320,14 +320,6 @@ impl Store {
         Ok(())
     }
 
-    /// Persists a newer configuration of one shard; see [`Store::raise_entries`].
-    ///
-    /// # Errors
-    /// Fails on a disk error.
-    pub async fn raise_entry(&self, shard: Shard, entry: FenceEntry) -> Result<(), StoreError> {
-        self.raise_entries(BTreeMap::from([(shard, entry)])).await
-    }
-
     /// Appends the selected request parts of a batch (PROTOCOL, A1 to A4). Returns one outcome per entry of
     /// `parts`, once every part is either durable and visible to readers or rejected.
     ///

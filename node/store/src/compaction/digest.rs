@@ -7,9 +7,9 @@ use std::sync::Arc;
 use oteld_columnar::column::canonical::value_bytes;
 use oteld_columnar::model::{Shard, Signal, Tenant};
 use oteld_columnar::page::{RecordHasher, RecordRef};
+use oteld_env::cancellation_point;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::CancelFlag;
 use super::merge::{ShardSelection, each_record, each_row, read_all};
 use super::record_merge::MergeRow;
 use crate::engine::Engine;
@@ -35,18 +35,19 @@ impl ShardDigest {
 }
 
 /// Hashes the unexpired rows of one time window's segments into the per-shard `digests`. Includes only rows
-/// whose event time `take` accepts; an error from `take` aborts the scan. Blocking.
+/// whose event time `take` accepts. Blocking.
 pub(crate) fn add_window(
     engine: &Engine,
     inputs: &[Arc<OpenSegment>],
     taken: ShardSelection<'_>,
     floors: &Floors,
-    mut take: impl FnMut(u64) -> Result<bool, StoreError>,
+    take: impl Fn(u64) -> bool,
     digests: &mut BTreeMap<Shard, ShardDigest>,
 ) -> Result<(), StoreError> {
     let inputs = read_all(engine, inputs)?;
     each_row(engine, taken, &inputs, floors, |shard, tenant, key, row| {
-        if take(key.time_unix_nano)? {
+        cancellation_point();
+        if take(key.time_unix_nano) {
             digests.entry(shard).or_default().add(hash(tenant, key, value_bytes(&row)));
         }
         Ok(())
@@ -61,17 +62,17 @@ pub(crate) fn of_columns(
     inputs: &[Arc<OpenSegment>],
     taken: ShardSelection<'_>,
     floors: &Floors,
-    is_over: &CancelFlag,
 ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
     let mut digests = BTreeMap::<Shard, ShardDigest>::new();
     if inputs[0].meta.info.signal == Signal::Metrics {
-        add_window(engine, inputs, taken, floors, |_| is_over.check().map(|()| true), &mut digests)?;
+        add_window(engine, inputs, taken, floors, |_| true, &mut digests)?;
         return Ok(digests);
     }
     each_record(engine, taken, &read_all(engine, inputs)?, floors, |shard, tenant, _, row: HashedRecord| {
+        cancellation_point();
         let hash = xxh3_128_with_seed(&row.hash.to_le_bytes(), xxh3_64(tenant.0.as_bytes()));
         digests.entry(shard).or_default().add(hash);
-        is_over.check()
+        Ok(())
     })?;
     Ok(digests)
 }

@@ -16,7 +16,6 @@ mod space;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -32,33 +31,6 @@ use crate::segment::set::SegmentSet;
 use crate::segment::trash::{PendingSegments, empty_trash};
 use merge::{ShardSelection, Target};
 use pick::{Candidate, SizeClasses};
-
-/// Cancels work on another thread when dropped. Held by the caller that awaits the work.
-pub(crate) struct CancelOnDrop(CancelFlag);
-
-/// A flag that tells blocking work that its caller has been cancelled.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CancelFlag(Arc<AtomicBool>);
-
-impl CancelOnDrop {
-    pub(crate) fn new() -> (CancelOnDrop, CancelFlag) {
-        let is_over = CancelFlag::default();
-        (CancelOnDrop(is_over.clone()), is_over)
-    }
-}
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.0.store(true, Ordering::Relaxed);
-    }
-}
-
-impl CancelFlag {
-    /// Returns an error if the work has been cancelled.
-    pub(crate) fn check(&self) -> Result<(), StoreError> {
-        if self.0.load(Ordering::Relaxed) { Err(StoreError::Closed) } else { Ok(()) }
-    }
-}
 
 /// How long an unreadable segment is excluded from compaction.
 const POSTPONED_FOR: Duration = Duration::from_secs(3600);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use oteld_columnar::model::Shard;
 
-use crate::compaction::CancelOnDrop;
 use crate::compaction::digest::{ShardDigest, add_window};
 use crate::compaction::merge::ShardSelection;
 use crate::engine::Engine;
@@ -22,7 +21,6 @@ impl Engine {
         // Flush first: segments are sorted, so they can be merged one page at a time.
         self.flush().await?;
         let engine = self.clone();
-        let (_caller, is_over) = CancelOnDrop::new();
         let digest = move || {
             let (segments, dropped, floors) = {
                 let state = engine.state.lock();
@@ -31,7 +29,7 @@ impl Engine {
             let mut digests: BTreeMap<Shard, ShardDigest> =
                 shards.iter().map(|shard| (*shard, ShardDigest::default())).collect();
             let taken = ShardSelection { shards: Some(&shards), dropped: &dropped };
-            let take = |time_unix_nano| is_over.check().map(|()| time_unix_nano < before_unix_nano);
+            let take = |time_unix_nano| time_unix_nano < before_unix_nano;
             let is_included =
                 |inputs: &&[Arc<OpenSegment>]| inputs[0].key().1.start_unix_nano() < before_unix_nano;
             for inputs in segments.windows().filter(is_included) {

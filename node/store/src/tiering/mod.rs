@@ -40,7 +40,6 @@ use oteld_env::{Objects, bound};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::compaction::CancelOnDrop;
 use crate::engine::Engine;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
@@ -183,8 +182,7 @@ impl Engine {
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<bool, StoreError> {
-        let (_caller, is_over) = CancelOnDrop::new();
-        let look = TieringPass::new(self, &pending.inputs, objects, folder, is_over);
+        let look = TieringPass::new(self, &pending.inputs, objects, folder);
         let is_turn = pending.upload_at <= Instant::now() || self.is_disk_low.load(Ordering::Relaxed);
         let mut progress = std::mem::take(&mut pending.progress);
         let run = move || {

@@ -17,9 +17,8 @@ use tokio::time::Instant;
 
 use crate::compaction::merge::segment_read_error;
 use crate::compaction::retention::EXPIRY_GRACE_NANOS;
-use crate::compaction::{CancelFlag, CancelOnDrop};
 use crate::engine::Engine;
-use crate::error::StoreError;
+use crate::error::{StoreError, check_cancelled};
 use crate::segment::location::{Lineage, SegmentLocation, objects_folder, shared_folder, window_of};
 use crate::segment::open::{OpenSegment, record_loss};
 use crate::segment::{ObjectFault, SegmentError, SegmentFile, is_missing_or_truncated};
@@ -80,15 +79,10 @@ impl Engine {
         let file = self.new_segment_id();
         let name = format!("{folder}/{}", self.object_name(file));
         let object = Object { name: name.clone(), bytes: segment.meta.info.bytes };
-        let (_caller, is_over) = CancelOnDrop::new();
         let guard = UploadGuard { engine: self.clone(), name, is_kept: false };
         let source = segment.clone();
         let what = object.clone();
-        let guard = self
-            .env
-            .tasks
-            .blocking(move || write(&source, &*objects, &what, &is_over).map(|()| guard))
-            .await?;
+        let guard = self.env.tasks.blocking(move || write(&source, &*objects, &what).map(|()| guard)).await?;
         self.env.disk.crash_point("tiering.uploaded");
         Ok(UploadedSegment { segment, object, file, guard })
     }
@@ -459,16 +453,11 @@ pub(crate) fn failed(what: &str, error: &dyn std::fmt::Display) -> StoreError {
 }
 
 /// Verifies a segment's checksums and uploads it to the object store. Blocking.
-pub(super) fn write(
-    source: &OpenSegment,
-    objects: &dyn Objects,
-    object: &Object,
-    is_over: &CancelFlag,
-) -> Result<(), StoreError> {
+pub(super) fn write(source: &OpenSegment, objects: &dyn Objects, object: &Object) -> Result<(), StoreError> {
     // Corruption would become permanent once uploaded.
     source.verify().map_err(|error| segment_read_error(source, &error))?;
     let mut read = |offset, into: &mut [u8]| {
-        is_over.check().map_err(io::Error::other)?;
+        check_cancelled().map_err(io::Error::other)?;
         let bytes = source.read_file(offset, into.len() as u64).map_err(io::Error::other)?;
         into.copy_from_slice(&bytes);
         Ok(())

@@ -17,9 +17,8 @@ use super::{COMMIT_AFTER, COMMIT_WINDOWS_MAX, POLLS_PER_TAKEOVER, TieredWindow, 
 use crate::compaction::digest::add_window;
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::compaction::retention::split_tenants;
-use crate::compaction::{CancelFlag, CancelOnDrop};
 use crate::engine::{Engine, segments_dir};
-use crate::error::StoreError;
+use crate::error::{StoreError, check_cancelled};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::segment::location::{Lineage, SegmentLocation, shared_folder};
@@ -49,7 +48,6 @@ pub(super) struct PurgePass {
     floors: Arc<Floors>,
     tombstones: Arc<Tombstones>,
     dropped: Arc<DroppedShards>,
-    is_over: CancelFlag,
     state: PurgeState,
     ready: Vec<TieredWindow>,
     /// Whether an object was found to have no deleted rows.
@@ -64,8 +62,7 @@ impl Engine {
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Vec<TieredWindow> {
-        let (_caller, is_over) = CancelOnDrop::new();
-        let mut pass = PurgePass::new(self, objects, is_over);
+        let mut pass = PurgePass::new(self, objects);
         let tombstones = pass.tombstones.clone();
         if std::mem::replace(&mut state.version, tombstones.version) != tombstones.version {
             state.rejected.clear();
@@ -127,7 +124,7 @@ fn name_of(segment: &OpenSegment) -> &str {
 
 impl PurgePass {
     /// Creates a pass that applies the store's current floors and tombstones.
-    pub(super) fn new(engine: &Arc<Engine>, objects: &Arc<dyn Objects>, is_over: CancelFlag) -> Self {
+    pub(super) fn new(engine: &Arc<Engine>, objects: &Arc<dyn Objects>) -> Self {
         let state = engine.state.lock();
         PurgePass {
             engine: engine.clone(),
@@ -135,7 +132,6 @@ impl PurgePass {
             floors: state.floors.clone(),
             tombstones: state.tombstones.clone(),
             dropped: state.dropped.clone(),
-            is_over,
             state: PurgeState::default(),
             ready: Vec::new(),
             has_verified: false,
@@ -188,7 +184,7 @@ impl PurgePass {
     }
 
     pub(super) fn list(&self, folder: &str) -> Result<Vec<Object>, StoreError> {
-        self.is_over.check()?;
+        check_cancelled()?;
         self.objects.list(folder).map_err(|error| failed(LIST_OBJECTS, &error))
     }
 
@@ -281,8 +277,7 @@ impl PurgePass {
         copy.retire();
         let digest = |segments: &[Arc<OpenSegment>]| {
             let mut digests = BTreeMap::new();
-            let take = |_| self.is_over.check().map(|()| true);
-            add_window(engine, segments, selection, &floors, take, &mut digests).map(|()| digests)
+            add_window(engine, segments, selection, &floors, |_| true, &mut digests).map(|()| digests)
         };
         // No other replica compares the rows, and the original will be deleted.
         let is_equal = digest(&whole)? == digest(std::slice::from_ref(&copy))?;
@@ -302,7 +297,7 @@ impl PurgePass {
         let nonce = engine.env.random.next_u64();
         let name = Lineage::of(name_of(segment)).successor(copy.meta.info.rows, nonce, has_lost_tenant);
         let object = Object { name, bytes: copy.meta.info.bytes };
-        write(&copy, &*self.objects, &object, &self.is_over)?;
+        write(&copy, &*self.objects, &object)?;
         engine.env.disk.crash_point("tiering.uploaded");
         let file = copy.directory().map_err(|error| segment_read_error(&copy, &error))?;
         self.replace(segment, object, &file, copy.meta.purged).map(Some)

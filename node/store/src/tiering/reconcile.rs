@@ -8,11 +8,10 @@ use oteld_columnar::model::{RequestId, Shard};
 use oteld_env::{Object, Objects};
 
 use super::shards_of;
-use crate::compaction::CancelFlag;
 use crate::compaction::digest::{self, ShardDigest};
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::engine::{Engine, segments_dir};
-use crate::error::StoreError;
+use crate::error::{StoreError, check_cancelled};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::segment::location::{SegmentLocation, shared_folder};
@@ -66,7 +65,6 @@ pub(super) struct TieringPass {
     shards: BTreeSet<Shard>,
     dropped: Arc<DroppedShards>,
     floors: Arc<Floors>,
-    is_over: CancelFlag,
 }
 
 /// An error comparing another replica's object with local data.
@@ -92,7 +90,6 @@ impl TieringPass {
         inputs: &[Arc<OpenSegment>],
         objects: &Arc<dyn Objects>,
         folder: &str,
-        is_over: CancelFlag,
     ) -> TieringPass {
         let (signal, window) = inputs[0].key();
         let (dropped, floors) = {
@@ -107,7 +104,6 @@ impl TieringPass {
             shards: shards_of(inputs, &dropped),
             dropped,
             floors,
-            is_over,
         }
     }
 
@@ -151,7 +147,7 @@ impl TieringPass {
                 Ok(None) => drop(progress.seen.insert(object.name)),
                 Err(Failure::Local(error)) => return Err(error),
                 Err(Failure::Object(error)) => {
-                    self.is_over.check()?;
+                    check_cancelled()?;
                     progress.read_failures.insert(object.name, tries + 1);
                     outcome = Err(error);
                 }
@@ -281,13 +277,13 @@ impl TieringPass {
         shards: &BTreeSet<Shard>,
     ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
         let taken = ShardSelection { shards: Some(shards), dropped: &self.dropped };
-        digest::of_columns(&self.engine, segments, taken, &self.floors, &self.is_over)
+        digest::of_columns(&self.engine, segments, taken, &self.floors)
     }
 
     /// Selects the shards for the next upload, limited by the maximum object size and by the disk space for a
     /// temporary segment.
     fn next_shards(&self, left: BTreeSet<Shard>) -> Result<BTreeSet<Shard>, StoreError> {
-        self.is_over.check()?;
+        check_cancelled()?;
         if self.is_whole(&left) {
             return Ok(left);
         }
@@ -341,7 +337,7 @@ impl TieringPass {
         let number = engine.new_segment_id();
         let name = format!("{}/{}-{}", self.folder, engine.replica, engine.object_name(number));
         let object = Object { name, bytes: source.meta.info.bytes };
-        let written = write(&source, &*self.objects, &object, &self.is_over);
+        let written = write(&source, &*self.objects, &object);
         if let Some(TieredSegment { object, .. }) = &source.meta.tiered {
             // The source object was read only to be copied; drop it from the cache.
             self.objects.invalidate(object, 0..object.bytes);

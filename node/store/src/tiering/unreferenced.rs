@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use super::objects::{Ownership, failed};
 use super::purge::PurgePass;
 use super::{COMMIT_AFTER, POLLS_PER_TAKEOVER, shards_of};
-use crate::compaction::CancelOnDrop;
 use crate::engine::examination::{Examination, PendingObject, Step};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
@@ -34,9 +33,8 @@ impl Engine {
         let examination = self.state.lock().erasure_checkpoint.as_ref().map(|of| of.unreferenced.clone());
         let Some(examination) = examination else { return Ok(()) };
         let Some(started) = examination.lock().started else { return Ok(()) };
-        let (_caller, is_over) = CancelOnDrop::new();
         let mut examiner = Examiner {
-            pass: PurgePass::new(self, objects, is_over),
+            pass: PurgePass::new(self, objects),
             engine: self.clone(),
             objects: objects.clone(),
             started,

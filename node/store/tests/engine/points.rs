@@ -43,7 +43,7 @@ async fn work(
             promised.requests.push(request);
         }
         store.advance_cursor(PULLED_FROM, &members(&all()), store.published()).await?;
-        store.raise_entry(Shard(0), FenceEntry { epoch, encoded: Default::default() }).await?;
+        store.raise_entries([(Shard(0), FenceEntry { epoch, encoded: Default::default() })].into()).await?;
         promised.epoch = epoch;
         store.flush().await?;
         store.compact().await?;

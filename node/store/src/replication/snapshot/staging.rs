@@ -13,9 +13,8 @@ use oteld_env::{Object, Objects};
 
 use super::SegmentOffer;
 use super::receive::{self, partial_path, whole_path};
-use crate::compaction::CancelOnDrop;
 use crate::engine::{Engine, segments_dir};
-use crate::error::StoreError;
+use crate::error::{StoreError, check_cancelled};
 use crate::segment::location::{SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::staging::{StagedSegment, content_name};
@@ -56,7 +55,6 @@ impl Engine {
             return Ok((Vec::new(), offers));
         };
         let is_same_store = peer_url == Some(objects.url());
-        let (_caller, is_over) = CancelOnDrop::new();
         let engine = self.clone();
         let split = move || {
             let listing = match objects.list(&folder) {
@@ -71,7 +69,7 @@ impl Engine {
             let mut adopted = Vec::new();
             let mut copied = Vec::new();
             for offer in offers {
-                is_over.check()?;
+                check_cancelled()?;
                 let is_listed = |name: &String| {
                     listing.as_ref().is_none_or(|all| size_in(all, name) == Some(offer.info.bytes))
                 };

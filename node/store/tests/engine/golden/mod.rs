@@ -165,7 +165,7 @@ async fn write_files(dir: &Path) {
     let options = StoreOptions { wal_retention_bytes: 128 << 10, ..options(dir.join("store")) };
     let store = Store::open(Env::real(), options).await.unwrap();
     store.set_cluster_id(7).await.unwrap();
-    store.raise_entry(Shard(1), FenceEntry { epoch: 3, encoded: "entry".into() }).await.unwrap();
+    store.raise_entries([(Shard(1), FenceEntry { epoch: 3, encoded: "entry".into() })].into()).await.unwrap();
     indexed::append(&store).await;
     store.flush().await.unwrap();
     let random = Random::from_seed(14);
