@@ -150,6 +150,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("vectorized", "error leaf footprint"),
             ("text_search", "error text regexp vectorized"),
             ("subquery", "error"),
+            ("union", ""),
             ("own_series", ""),
             ("versions", "error leaf"),
             ("changes", "error leaf"),

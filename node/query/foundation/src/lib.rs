@@ -18,6 +18,7 @@ pub mod template;
 pub mod vectorized;
 pub mod text_search;
 pub mod subquery;
+pub mod union;
 pub mod own_series;
 pub mod versions;
 pub mod changes;

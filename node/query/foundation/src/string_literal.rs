@@ -1,73 +1,53 @@
-//! Parses Go string literals, which LogQL and templates share.
+//! Parses Go string literals and their escape sequences, for LogQL, PromQL and templates.
 
-use winnow::Result;
-use winnow::combinator::{alt, delimited, preceded, repeat};
-use winnow::error::{ContextError, ParserError};
-use winnow::prelude::*;
-use winnow::token::{any, take_till, take_while};
+use winnow::error::ContextError;
 
 /// Consumes a double-quoted or backtick-quoted string at the start of `input`, and returns its value.
-pub fn string_literal(input: &mut &str) -> Result<String> {
-    alt((raw_string, quoted_string)).parse_next(input)
+pub fn string_literal(input: &mut &str) -> winnow::Result<String> {
+    let (value, rest) = split_literal(input).ok_or_else(ContextError::new)?;
+    *input = rest;
+    Ok(value)
 }
 
-fn raw_string(input: &mut &str) -> Result<String> {
-    delimited('`', take_till(0.., '`'), '`').map(str::to_owned).parse_next(input)
-}
-
-fn quoted_string(input: &mut &str) -> Result<String> {
-    let bytes: Vec<Piece> = delimited('"', repeat(0.., piece), '"').parse_next(input)?;
-    let mut text = Vec::new();
-    for piece in bytes {
-        match piece {
-            Piece::Char(c) => text.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
-            Piece::Byte(byte) => text.push(byte),
-        }
+/// Returns the value of the literal at the start of `text`, and the text after it.
+fn split_literal(text: &str) -> Option<(String, &str)> {
+    if let Some(raw) = text.strip_prefix('`') {
+        return raw.split_once('`').map(|(value, rest)| (value.to_owned(), rest));
     }
-    String::from_utf8(text).map_err(|_| ContextError::from_input(input))
-}
-
-/// An element of a string literal: a character, or a raw byte from a hex or octal escape.
-enum Piece {
-    Char(char),
-    Byte(u8),
-}
-
-fn piece(input: &mut &str) -> Result<Piece> {
-    alt((preceded('\\', escape), any.verify(|c: &char| !matches!(c, '"' | '\\' | '\n')).map(Piece::Char)))
-        .parse_next(input)
-}
-
-/// Parses a Go escape sequence (Go specification, "Rune literals").
-fn escape(input: &mut &str) -> Result<Piece> {
-    let kind = any.parse_next(input)?;
-    let plain = match kind {
-        'a' => '\x07',
-        'b' => '\x08',
-        'f' => '\x0c',
-        'n' => '\n',
-        'r' => '\r',
-        't' => '\t',
-        'v' => '\x0b',
-        '\\' | '"' | '\'' => kind,
-        'x' => return digits(input, 2, 16).map(|code| Piece::Byte(code as u8)),
-        'u' => return code_point(input, 4),
-        'U' => return code_point(input, 8),
-        '0'..='3' => {
-            let low = digits(input, 2, 8)?;
-            return Ok(Piece::Byte((kind as u32 - '0' as u32) as u8 * 64 + low as u8));
+    let mut rest = text.strip_prefix('"')?;
+    // Hexadecimal and octal escapes are bytes, which may be parts of a character.
+    let mut bytes = Vec::new();
+    loop {
+        let (plain, special) = rest.split_at(rest.find(['"', '\\', '\n'])?);
+        bytes.extend_from_slice(plain.as_bytes());
+        if let Some(after) = special.strip_prefix('"') {
+            return Some((String::from_utf8(bytes).ok()?, after));
         }
-        _ => return Err(ContextError::from_input(input)),
+        let escape = special.strip_prefix('\\')?;
+        rest = &escape[unescape(escape, b"\"'", &mut bytes)?..];
+    }
+}
+
+/// Decodes the escape sequence after a backslash (Go specification, "Rune literals"). Returns its length, or
+/// `None` if it is invalid. `quotes` are the quotation marks that may be escaped.
+pub fn unescape(text: &str, quotes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+    let code = |start: usize, end: usize, radix: u32| {
+        text.get(start..end)?
+            .chars()
+            .try_fold(0, |code: u32, digit| Some(code * radix + digit.to_digit(radix)?))
     };
-    Ok(Piece::Char(plain))
-}
-
-fn code_point(input: &mut &str, count: usize) -> Result<Piece> {
-    let code = digits(input, count, 16)?;
-    char::from_u32(code).map(Piece::Char).ok_or_else(|| ContextError::from_input(input))
-}
-
-fn digits(input: &mut &str, count: usize, radix: u32) -> Result<u32> {
-    let digits = take_while(count..=count, move |c: char| c.is_digit(radix)).parse_next(input)?;
-    u32::from_str_radix(digits, radix).map_err(|_| ContextError::from_input(input))
+    let (byte, length) = match text.bytes().next()? {
+        kind @ (b'u' | b'U') => {
+            let length = if kind == b'u' { 5 } else { 9 };
+            out.extend(char::from_u32(code(1, length, 16)?)?.encode_utf8(&mut [0; 4]).bytes());
+            return Some(length);
+        }
+        b'x' => (code(1, 3, 16)? as u8, 3),
+        b'0'..=b'3' => (code(0, 3, 8)? as u8, 3),
+        byte if quotes.contains(&byte) || byte == b'\\' => (byte, 1),
+        // These control characters have consecutive codes.
+        byte => (7 + b"abtnvfr".iter().position(|name| *name == byte)? as u8, 1),
+    };
+    out.push(byte);
+    Some(length)
 }

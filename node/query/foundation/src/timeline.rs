@@ -32,6 +32,11 @@ impl Timeline {
     }
 }
 
+/// Converts nanoseconds to milliseconds; `None` if that would round.
+pub fn whole_ms(nanos: u64) -> Option<i64> {
+    nanos.is_multiple_of(1_000_000).then_some((nanos / 1_000_000) as i64)
+}
+
 /// Every time zone begins its hours and days at a multiple of 15 minutes.
 const ZONE_UNIT_NANOS: u64 = 15 * 60 * 1_000_000_000;
 

@@ -3,7 +3,7 @@
 use oteld_columnar::model::Signal;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query_foundation::regexp::Budget;
-use oteld_query_foundation::timeline::{RangeQuery, Timeline};
+use oteld_query_foundation::timeline::{RangeQuery, Timeline, whole_ms};
 use oteld_query_foundation::{Limits, QueryError, QueryErrorKind};
 
 use super::ast::{
@@ -60,8 +60,6 @@ impl Plan {
         }
         let covered = ranges.iter().map(|range| steps.covered(range.range_nanos, range.offset_nanos));
         let time_unix_nano = covered.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))?;
-        let whole_ms =
-            |nanos: u64| nanos.is_multiple_of(NANOS_PER_MS).then_some((nanos / NANOS_PER_MS) as i64);
         let steps = Timeline {
             start_ms: whole_ms(steps.start_unix_nano)?,
             end_ms: (steps.end_unix_nano / NANOS_PER_MS) as i64,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Stream, StreamId};
 use oteld_columnar::scan::{BatchVisitor, ScanBudget, ScanRequest};
+use oteld_query_foundation::union::QueryShape;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
 
 use super::ast::{LabelFilter, LineOp, LogQuery, MatchOp, Matcher, Query, Stage};
@@ -35,7 +36,7 @@ impl RecordSelection {
     /// Returns selections that together select the same records as `selections`, and are fewer if their queries differ
     /// only in the value of one filter.
     pub fn union(selections: Vec<Self>) -> Vec<Self> {
-        union::merge(selections.into_iter().map(|of| of.0)).into_iter().map(RecordSelection).collect()
+        union::Shape::merge(selections.into_iter().map(|of| of.0)).into_iter().map(RecordSelection).collect()
     }
 
     /// Returns whether the query selects each of `rows`.

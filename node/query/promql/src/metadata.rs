@@ -15,6 +15,16 @@ use super::labels::{LabelView, Labels, METRIC_NAME};
 use super::leaf::check_limit;
 use super::translate::{family_name, is_untyped_prometheus};
 
+/// The suffix of a family's main series, by type. OpenMetrics omits it from the name of the family.
+const MAIN_SUFFIXES: [(&str, &str); 2] = [("counter", "_total"), ("info", "_info")];
+
+/// The suffixes of a family's other series, by type.
+const PART_SUFFIXES: [(&str, &[&str]); 3] = [
+    ("histogram", &["_bucket", "_count", "_sum", "_created"]),
+    ("gaugehistogram", &["_bucket", "_count", "_sum", "_gcount", "_gsum"]),
+    ("summary", &["_count", "_sum", "_created"]),
+];
+
 /// Size of a string's or label set's slot in a half-full B-tree node.
 const SLOT_BYTES: usize = 48;
 
@@ -47,6 +57,13 @@ pub struct MetadataEntry {
 }
 
 impl MetadataEntry {
+    /// Returns whether the name of a series of any type can be that of its family, followed by `suffix`.
+    pub fn is_series_suffix(suffix: &str) -> bool {
+        suffix.is_empty()
+            || MAIN_SUFFIXES.iter().any(|(_, main)| *main == suffix)
+            || PART_SUFFIXES.iter().any(|(_, parts)| parts.contains(&suffix))
+    }
+
     /// Returns the family of a metric and its metadata; `None` if the metric has no name.
     pub(super) fn of(metric: &Metric) -> Option<(String, Self)> {
         let name = family_name(metric)?;
@@ -69,16 +86,8 @@ impl MetadataEntry {
     /// Returns whether the auxiliary series with these attributes declares the family of any series in `names`.
     pub fn declares_any(attributes: &Attributes, names: &BTreeSet<String>) -> bool {
         let Some((family, entry)) = Self::of_auxiliary(attributes) else { return false };
-        // OpenMetrics omits these suffixes from the name of a family.
-        let main_suffixes = match entry.kind.as_str() {
-            "counter" => &["", "_total"][..],
-            "info" => &["", "_info"],
-            _ => &[""],
-        };
-        main_suffixes
-            .iter()
-            .chain(entry.part_suffixes())
-            .any(|suffix| names.contains(&format!("{family}{suffix}")))
+        let mut suffixes = ["", entry.main_suffix()].into_iter().chain(entry.part_suffixes().iter().copied());
+        suffixes.any(|suffix| names.contains(&format!("{family}{suffix}")))
     }
 
     fn declared(attributes: &Attributes, help: &str) -> Option<Self> {
@@ -92,14 +101,18 @@ impl MetadataEntry {
         })
     }
 
-    /// Returns the suffixes of the series of a family of this type, other than its main series.
+    /// Returns whether a family of this type has a series whose name adds `suffix`, which is not empty.
+    fn has_series(&self, suffix: &str) -> bool {
+        let is_creation_time = self.kind == "counter" && suffix == "_created";
+        self.main_suffix() == suffix || self.part_suffixes().contains(&suffix) || is_creation_time
+    }
+
+    fn main_suffix(&self) -> &'static str {
+        MAIN_SUFFIXES.iter().find(|(kind, _)| *kind == self.kind).map_or("", |(_, suffix)| suffix)
+    }
+
     fn part_suffixes(&self) -> &'static [&'static str] {
-        match self.kind.as_str() {
-            "histogram" => &["_bucket", "_count", "_sum", "_created"],
-            "gaugehistogram" => &["_bucket", "_count", "_sum", "_gcount", "_gsum"],
-            "summary" => &["_count", "_sum", "_created"],
-            _ => &[],
-        }
+        PART_SUFFIXES.iter().find(|(kind, _)| *kind == self.kind).map_or(&[], |(_, suffixes)| suffixes)
     }
 
     /// Returns whether the entry only says that a remote-written series exists.
@@ -287,11 +300,8 @@ fn remove_placeholders(families: &mut BTreeMap<String, BTreeSet<MetadataEntry>>)
     let is_described = |name: &str| {
         let entries = |family: &str| families.get(family).into_iter().flatten();
         let (family, suffix) = name.split_at(name.rfind('_').unwrap_or(0));
-        // OpenMetrics omits these suffixes from the names of families.
-        let is_main =
-            |kind: &str| matches!((kind, suffix), ("counter", "_total" | "_created") | ("info", "_info"));
         entries(name).any(|entry| !entry.is_placeholder())
-            || entries(family).any(|entry| entry.part_suffixes().contains(&suffix) || is_main(&entry.kind))
+            || entries(family).any(|entry| entry.has_series(suffix))
     };
     let described: Vec<bool> = families.keys().map(|name| is_described(name)).collect();
     for (entries, _) in families.values_mut().zip(described).filter(|(_, is_described)| *is_described) {

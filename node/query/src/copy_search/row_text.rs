@@ -6,13 +6,10 @@ use aho_corasick::AhoCorasick;
 use oteld_columnar::model::remote_write::NAME_KEY;
 use oteld_columnar::model::{AnyValue, Attributes, LogRow, Series, SpanRow, Stream};
 use oteld_env::cancellation_point;
+use oteld_promql::MetadataEntry;
 use oteld_promql::translate::job;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::text::value_text;
-
-/// What remote write appends to the name of a metric family.
-const FAMILY_SUFFIXES: [&str; 9] =
-    ["", "_total", "_bucket", "_count", "_sum", "_created", "_info", "_gcount", "_gsum"];
 
 /// The indices of the texts that a row has.
 pub(super) type Hits = BTreeSet<usize>;
@@ -68,7 +65,7 @@ impl TextFinder {
     /// Finds the texts that can be the family of a metric.
     pub(super) fn in_metric_name(&self, name: &str) -> Hits {
         let prefixes = self.0.find_overlapping_iter(name).filter(|found| found.start() == 0);
-        let families = prefixes.filter(|found| FAMILY_SUFFIXES.contains(&&name[found.end()..]));
+        let families = prefixes.filter(|found| MetadataEntry::is_series_suffix(&name[found.end()..]));
         families.map(|found| found.pattern().as_usize()).collect()
     }
 

@@ -5,7 +5,7 @@ use std::vec;
 
 use oteld_columnar::model::Signal;
 use oteld_columnar::scan::ScanBudget;
-use oteld_query_foundation::timeline::{RangeQuery, Timeline};
+use oteld_query_foundation::timeline::{RangeQuery, Timeline, whole_ms};
 use oteld_query_foundation::{Limits, QueryError};
 
 use super::ast::{Aggregation, Field, MetricsFunction, MetricsQuery, SampleHint, SeriesExpr, SeriesStage};
@@ -201,8 +201,6 @@ impl MetricsExecution {
         {
             return None;
         }
-        let whole_ms =
-            |nanos: u64| nanos.is_multiple_of(NANOS_PER_MS).then_some((nanos / NANOS_PER_MS) as i64);
         let Intervals { step_nanos, count, .. } = self.intervals;
         let steps = Timeline {
             start_ms: whole_ms(self.intervals.end_unix_nano(0))?,

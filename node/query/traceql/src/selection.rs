@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use oteld_columnar::model::{Resource, Signal, Span, SpanRow, Stream, StreamId};
 use oteld_columnar::scan::{BatchVisitor, Deduplication, Predicate, ScanRequest, ScanScope};
+use oteld_query_foundation::union::QueryShape;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
 
 use super::ast::Spanset;
@@ -39,7 +40,10 @@ impl SpanSelection {
         if selections.len() == 1 {
             return Ok(selections);
         }
-        union::merge(selections.into_iter().map(|of| *of.query)).into_iter().map(SpanSelection::new).collect()
+        union::Shape::merge(selections.into_iter().map(|of| *of.query))
+            .into_iter()
+            .map(SpanSelection::new)
+            .collect()
     }
 
     pub fn selects(&self, row: &SpanRow) -> bool {

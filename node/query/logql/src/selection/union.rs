@@ -1,13 +1,14 @@
 //! Merges log queries that differ only in the value of their last filter, so that one scan evaluates them all.
 
 use oteld_query_foundation::regexp::{alternation, escape};
+use oteld_query_foundation::union::QueryShape;
 
 use super::super::ast::{LabelFilter, LineFilter, LineOp, LogQuery, MatchOp, Matcher, Stage};
 use super::super::pipeline::ERROR;
 
-/// A query without the values of one filter. A row passes that filter if it matches any of them.
+/// A query without the values of its last filter.
 #[derive(PartialEq)]
-struct Shape {
+pub(super) struct Shape {
     /// The query without the filter, and the index of the filter among its stages.
     rest: LogQuery,
     index: usize,
@@ -44,7 +45,10 @@ fn split_filter(stage: &Stage) -> Option<(FilterKind, Vec<String>)> {
     }
 }
 
-impl Shape {
+impl QueryShape for Shape {
+    type Query = LogQuery;
+    type Value = String;
+
     fn of(query: &LogQuery) -> Option<(Shape, Vec<String>)> {
         let mut stages = query.stages.iter().enumerate().rev();
         let (index, (filter, values)) =
@@ -54,7 +58,6 @@ impl Shape {
         Some((Shape { rest, index, filter }, values))
     }
 
-    /// Returns `None` if the values cannot be combined.
     fn with_values(self, values: Vec<String>) -> Option<LogQuery> {
         let Shape { mut rest, index, filter } = self;
         let stage = match filter {
@@ -75,35 +78,4 @@ impl Shape {
         rest.stages.insert(index, stage);
         Some(rest)
     }
-}
-
-/// The queries of one shape.
-struct Group {
-    shape: Shape,
-    values: Vec<String>,
-    queries: Vec<LogQuery>,
-}
-
-/// Returns queries that together select the same records as `queries`.
-pub(super) fn merge(queries: impl Iterator<Item = LogQuery>) -> Vec<LogQuery> {
-    let mut merged = Vec::new();
-    let mut groups: Vec<Group> = Vec::new();
-    for query in queries {
-        let Some((shape, values)) = Shape::of(&query) else {
-            merged.push(query);
-            continue;
-        };
-        match groups.iter_mut().find(|group| group.shape == shape) {
-            Some(group) => {
-                group.values.extend(values);
-                group.queries.push(query);
-            }
-            None => groups.push(Group { shape, values, queries: vec![query] }),
-        }
-    }
-    for Group { shape, values, queries } in groups {
-        let union = if queries.len() > 1 { shape.with_values(values) } else { None };
-        merged.extend(union.map_or(queries, |union| vec![union]));
-    }
-    merged
 }

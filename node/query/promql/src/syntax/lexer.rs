@@ -2,6 +2,7 @@
 
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::duration::prometheus_duration_ms;
+use oteld_query_foundation::string_literal::unescape;
 
 use super::Position;
 
@@ -53,7 +54,7 @@ impl Token<'_> {
         let mut bytes = Vec::with_capacity(rest.len());
         while let Some((plain, escape)) = rest.split_once('\\').filter(|_| quote != b'`') {
             bytes.extend_from_slice(plain.as_bytes());
-            let length = unescape(escape, quote, &mut bytes).ok_or_else(|| {
+            let length = unescape(escape, &[quote], &mut bytes).ok_or_else(|| {
                 self.at.error(format!("invalid escape sequence \\{escape:.1}; write a backslash as \\\\"))
             })?;
             rest = &escape[length..];
@@ -61,29 +62,6 @@ impl Token<'_> {
         bytes.extend_from_slice(rest.as_bytes());
         String::from_utf8(bytes).map_err(|_| self.at.error("the string is not valid UTF-8"))
     }
-}
-
-/// Decodes the escape sequence after a backslash (Go specification, "Rune literals"). Returns its length.
-fn unescape(text: &str, quote: u8, out: &mut Vec<u8>) -> Option<usize> {
-    let code = |start: usize, end: usize, radix: u32| {
-        text.get(start..end)?
-            .chars()
-            .try_fold(0, |code: u32, digit| Some(code * radix + digit.to_digit(radix)?))
-    };
-    let (byte, length) = match text.bytes().next()? {
-        kind @ (b'u' | b'U') => {
-            let length = if kind == b'u' { 5 } else { 9 };
-            out.extend(char::from_u32(code(1, length, 16)?)?.encode_utf8(&mut [0; 4]).bytes());
-            return Some(length);
-        }
-        b'x' => (code(1, 3, 16)? as u8, 3),
-        b'0'..=b'3' => (code(0, 3, 8)? as u8, 3),
-        byte if byte == quote || byte == b'\\' => (byte, 1),
-        // These control characters have consecutive codes.
-        byte => (7 + b"abtnvfr".iter().position(|name| *name == byte)? as u8, 1),
-    };
-    out.push(byte);
-    Some(length)
 }
 
 /// Returns the tokens of a query. The last one is [`TokenKind::End`].
