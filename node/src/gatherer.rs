@@ -64,6 +64,19 @@ impl Gatherer {
         self.latest_state().await.map(drop)
     }
 
+    /// Commits a command whose content a user wrote. If the metadata finds it invalid, so is the request.
+    pub(crate) async fn commit_input(&self, command: Command) -> Result<(), AdminError> {
+        match self.meta.propose(command).await {
+            Err(ProposeError::Rejected(invalid @ Rejected::Invalid(..))) => {
+                return Err(AdminError::Invalid(invalid.to_string()));
+            }
+            outcome => outcome?,
+        };
+        // The change is committed. Reading only updates this node's copy sooner.
+        _ = self.latest_state().await;
+        Ok(())
+    }
+
     /// Commits the compare-and-set command that `build` derives from the latest metadata, and returns the value that
     /// `build` returned with it. Builds the command again if a concurrent change made its comparison fail.
     pub(crate) async fn update<T>(

@@ -19,8 +19,7 @@ use oteld_api::notifications::{
 };
 use oteld_api::rules::ALERT_RULE_PATH;
 use oteld_api::slos::{SLO_PATH, SLOS_PATH};
-use oteld_cluster::command::{Command, Rejected};
-use oteld_cluster::handle::ProposeError;
+use oteld_cluster::command::Command;
 use oteld_cluster::state::{AlertingItem, AlertingKey, ClusterState};
 use serde::Serialize;
 
@@ -83,15 +82,7 @@ impl Alerting {
         to: Option<AlertingItem>,
     ) -> Result<(), AdminError> {
         let expect = state.alerting_items.get(&key).cloned();
-        match self.gatherer.meta.propose(Command::SetAlertingItem { key, expect, to }).await {
-            Err(ProposeError::Rejected(invalid @ Rejected::Invalid(..))) => {
-                return Err(AdminError::Invalid(invalid.to_string()));
-            }
-            outcome => outcome?,
-        };
-        // The change is committed. Reading only updates this node's copy sooner.
-        _ = self.gatherer.latest_state().await;
-        Ok(())
+        self.gatherer.commit_input(Command::SetAlertingItem { key, expect, to }).await
     }
 }
 

@@ -9,8 +9,7 @@ use axum::{Json, Router};
 use bytes::Bytes;
 use oteld_api::admin::ChangeResponse;
 use oteld_api::rules::{CHANGE_RULES_PATH, CONSOLE_FILE_PREFIX, ChangeRules};
-use oteld_cluster::command::{Command, Rejected};
-use oteld_cluster::handle::ProposeError;
+use oteld_cluster::command::Command;
 use oteld_cluster::state::Feature;
 use oteld_rules::Language;
 
@@ -83,14 +82,7 @@ impl Gatherer {
                 "the compressed rules exceed {kib} KiB; load fewer files at a time"
             )));
         }
-        match self.meta.propose(Command::SetRuleFiles { tenant, files }).await {
-            Err(ProposeError::Rejected(invalid @ Rejected::Invalid(..))) => {
-                return Err(AdminError::Invalid(invalid.to_string()));
-            }
-            outcome => outcome?,
-        };
-        // The change is committed. Reading only updates this node's copy sooner.
-        _ = self.meta.read().await;
+        self.commit_input(Command::SetRuleFiles { tenant, files }).await?;
         Ok(ChangeResponse { message: lines.join("\n") })
     }
 }
