@@ -13,7 +13,7 @@ pub mod tempo;
 pub mod api;
 mod traces;
 mod trace_proto;
-mod trace_json;
+mod otlp_json;
 mod json_body;
 pub(crate) mod execute;
 pub mod metric_reads;

@@ -12,7 +12,8 @@ use oteld_query::{QueryError, QueryErrorKind};
 use thiserror::Error;
 
 use crate::parameters::ParameterList;
-use crate::tenancy::TenantError;
+use crate::read::leaf_client::ReadState;
+use crate::tenancy::{RequestContext, TenantError};
 
 /// The unbounded time range, in Unix nanoseconds.
 pub(super) const ALL_TIME: Range<u64> = 0..u64::MAX;
@@ -130,11 +131,19 @@ pub(super) fn rfc3339(text: &str) -> Result<u64, InvalidTime> {
 #[derive(Clone, Debug)]
 pub(super) struct Params(pub(super) ParameterList);
 
-impl<S: Send + Sync> FromRequestParts<S> for Params {
+/// What the handlers of the Jaeger and Tempo APIs need.
+pub(super) struct TraceRequest {
+    pub state: ReadState,
+    pub context: RequestContext,
+    pub params: Params,
+}
+
+impl FromRequestParts<ReadState> for TraceRequest {
     type Rejection = Infallible;
 
-    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Params(ParameterList::of_url(&head.uri)))
+    async fn from_request_parts(head: &mut Parts, state: &ReadState) -> Result<Self, Infallible> {
+        let context = RequestContext::of(&head.extensions).clone();
+        Ok(TraceRequest { state: state.clone(), context, params: Params(ParameterList::of_url(&head.uri)) })
     }
 }
 

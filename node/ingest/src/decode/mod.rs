@@ -50,7 +50,7 @@ use thiserror::Error;
 use crate::admit::{AdmitError, Ticket};
 use crate::identity::{Evidence, Notes};
 use crate::{Occurrence, Rejection};
-pub use json::JsonError;
+pub use json::{JsonError, schema};
 use json::{Mismatch, TranscodedRequest};
 pub use loki::{PushFormat, decode_loki_push};
 use rejects::{Reason, Rejects};

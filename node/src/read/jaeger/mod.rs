@@ -10,7 +10,7 @@ mod v3;
 
 use std::collections::BTreeSet;
 
-use axum::extract::{Extension, Path, State};
+use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -23,7 +23,7 @@ use self::params::{
     TracesQuery, dependencies_time, required_service, span_kind, time_of_trace, traces_query,
 };
 use self::shape::{DependencyLink, Operation, ResponseError, jaeger_kind, trace_id_text};
-use super::traces::{self, ALL_TIME, Failure, NOT_FOUND, Params};
+use super::traces::{self, ALL_TIME, Failure, NOT_FOUND, TraceRequest};
 use crate::read::execute;
 use crate::read::execute::traceql::Traces;
 use crate::read::json_body::{json_response, lazy_list};
@@ -98,10 +98,7 @@ async fn traces_response(
     state.env.tasks.blocking(respond).await
 }
 
-async fn services(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-) -> Result<Response, JaegerError> {
+async fn services(TraceRequest { state, context, .. }: TraceRequest) -> Result<Response, JaegerError> {
     let found = service_names(&state, &context).await?;
     success(&found.value, found.value.len(), Vec::new(), &found)
 }
@@ -155,20 +152,15 @@ async fn operations_of(
 }
 
 async fn operation_names(
-    State(state): State<ReadState>,
+    TraceRequest { state, context, .. }: TraceRequest,
     Path(service): Path<String>,
-    Extension(context): Extension<RequestContext>,
 ) -> Result<Response, JaegerError> {
     let found = operations_of(&state, &context, &service).await?;
     let names: BTreeSet<&String> = found.value.iter().map(|(name, _)| name).collect();
     success(&names, names.len(), Vec::new(), &found)
 }
 
-async fn operations(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, JaegerError> {
+async fn operations(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, JaegerError> {
     let service = required_service(&params)?;
     let kind = span_kind(&params)?;
     let found = operations_of(&state, &context, service).await?;
@@ -196,11 +188,7 @@ async fn search_whole(
     Ok((ids, whole))
 }
 
-async fn find_traces(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, JaegerError> {
+async fn find_traces(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, JaegerError> {
     let tenant = context.view()?;
     match traces_query(&params, state.env.clock.now_unix_nanos())? {
         TracesQuery::Find(request) => {
@@ -222,10 +210,8 @@ async fn find_traces(
 }
 
 async fn get_trace(
-    State(state): State<ReadState>,
+    TraceRequest { state, context, params }: TraceRequest,
     Path(trace_id): Path<String>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
 ) -> Result<Response, JaegerError> {
     let trace_id = traces::trace_id(&trace_id)?;
     let time = time_of_trace(&params)?;
@@ -237,9 +223,7 @@ async fn get_trace(
 }
 
 async fn dependencies(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
+    TraceRequest { state, context, params }: TraceRequest,
 ) -> Result<Response, JaegerError> {
     let time = dependencies_time(&params, state.env.clock.now_unix_nanos())?;
     let found = execute::service_totals::calls_between_services(&state, &context.view()?, time).await?;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, Path, State};
+use axum::extract::Path;
 use axum::response::Response;
 use chrono::{DateTime, SecondsFormat};
 use http::StatusCode;
@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use super::{JaegerError, success};
 use crate::read::execute::promql::execute;
 use crate::read::json_body::{json_response, lazy_list};
-use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
-use crate::read::traces::{Failure, Params, mark_partial};
-use crate::tenancy::{RequestContext, TenantError};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome};
+use crate::read::traces::{Failure, Params, TraceRequest, mark_partial};
+use crate::tenancy::TenantError;
 
 /// The resolution of the statistics. A shorter range would often have no sample.
 const STEP_MS_MIN: i64 = (Minute::NANOS / 1_000_000) as i64;
@@ -32,10 +32,8 @@ const DEFAULT_LOOKBACK_MS: i64 = 3_600_000;
 const DEFAULT_RATE_PER_MS: i64 = 600_000;
 
 pub(super) async fn metrics(
-    State(state): State<ReadState>,
+    TraceRequest { state, context, params }: TraceRequest,
     Path(name): Path<String>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
 ) -> Result<Response, JaegerError> {
     let subject = match &*name {
         "minstep" => return success(STEP_MS_MIN, 0, Vec::new(), &QueryOutcome::<()>::default()),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use axum::extract::{Extension, Path, State};
+use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -25,9 +25,9 @@ use crate::read::execute;
 use crate::read::execute::traceql::Traces;
 use crate::read::json_body::{json_response, lazy_list};
 use crate::read::leaf_client::{QueryOutcome, ReadState};
-use crate::read::traces::{self, ALL_TIME, Failure, Params, duration, list_response, rfc3339};
-use crate::read::{trace_json, trace_proto};
-use crate::tenancy::RequestContext;
+use crate::read::otlp_json::{Dialect, spans_under};
+use crate::read::trace_proto;
+use crate::read::traces::{self, ALL_TIME, Failure, Params, TraceRequest, duration, list_response, rfc3339};
 
 /// Default maximum number of traces in a search result, as in Jaeger.
 const SEARCH_DEPTH: usize = 100;
@@ -76,19 +76,12 @@ impl IntoResponse for GatewayError {
     }
 }
 
-async fn services(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-) -> Result<Response, GatewayError> {
+async fn services(TraceRequest { state, context, .. }: TraceRequest) -> Result<Response, GatewayError> {
     let found = service_names(&state, &context).await?;
     list("services", found.value.iter(), &found)
 }
 
-async fn operations(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, GatewayError> {
+async fn operations(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, GatewayError> {
     let params = with_camel_case(params);
     let service = required_service(&params)?;
     let wanted = span_kind(&params)?;
@@ -101,20 +94,14 @@ async fn operations(
     list("operations", items, &found)
 }
 
-async fn summaries(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, GatewayError> {
+async fn summaries(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, GatewayError> {
     let found =
         execute::traceql::search(&state, &context.view()?, search_request(&with_camel_case(params))?).await?;
     state.env.tasks.blocking(move || list("summaries", found.value.traces.iter().map(summary), &found)).await
 }
 
 async fn find_traces(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
+    TraceRequest { state, context, params }: TraceRequest,
 ) -> Result<Response, GatewayError> {
     let params = with_camel_case(params);
     let is_raw = flag(&params, "query.rawTraces")?;
@@ -123,10 +110,8 @@ async fn find_traces(
 }
 
 async fn get_trace(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
+    TraceRequest { state, context, params }: TraceRequest,
     Path(id): Path<String>,
-    params: Params,
 ) -> Result<Response, GatewayError> {
     let id = trace_id(&id)?;
     let params = with_camel_case(params);
@@ -141,9 +126,7 @@ async fn get_trace(
 }
 
 async fn dependencies(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
+    TraceRequest { state, context, params }: TraceRequest,
 ) -> Result<Response, GatewayError> {
     let time = required_time(&with_camel_case(params), "startTime", "endTime")?;
     let found = execute::service_totals::calls_between_services(&state, &context.view()?, time).await?;
@@ -273,6 +256,7 @@ fn traces_response(
         }
         return Err(failure.into());
     }
-    let response = json_response(&trace_json::jaeger_v3(&spans), found.budget)?;
+    let result = spans_under("resourceSpans", &spans, Dialect::Otlp);
+    let response = json_response(&BTreeMap::from([("result", result)]), found.budget)?;
     Ok(list_response(response, false, &found.incomplete)?)
 }

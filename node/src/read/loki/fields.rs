@@ -1,17 +1,15 @@
 //! The `detected_fields` and `detected_field/{name}/values` endpoints, which sample the newest log entries.
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::response::Response;
-use oteld_query::logql::{
-    self, DetectedField, Direction, QueryParameters, QueryResult, QueryTime, detect_fields,
-};
+use oteld_query::logql::{self, DetectedField, Direction, QueryParameters, QueryResult, detect_fields};
 use serde_json::{Value, json};
 
 use super::error::LokiError;
-use super::parameters::{Parameters, QUERY_SINCE_NANOS};
+use super::parameters::Parameters;
 use super::respond;
 use crate::read::execute::logql::{execute, plan};
-use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome};
 
 /// Default `line_limit`: the number of log entries sampled for field detection.
 const LINES_DEFAULT: usize = 100;
@@ -21,13 +19,10 @@ const LIMIT_DEFAULT: usize = 1000;
 
 /// Handles `detected_fields`: returns the name, type and cardinality of each field in the sampled log
 /// entries.
-pub(super) async fn names(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn names(parameters: Parameters) -> Result<Response, LokiError> {
     let limit = limit(&parameters)?;
     let body = move |fields: Vec<DetectedField>| json!({"fields": Vec::from_iter(fields.iter().take(limit).map(describe)), "limit": limit});
-    respond_with_fields(&state, &parameters, body).await
+    respond_with_fields(&parameters, body).await
 }
 
 fn describe(field: &DetectedField) -> Value {
@@ -45,17 +40,13 @@ fn describe(field: &DetectedField) -> Value {
 }
 
 /// Returns the values of one detected field in the sampled log entries.
-pub(super) async fn values(
-    State(state): State<ReadState>,
-    Path(name): Path<String>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn values(Path(name): Path<String>, parameters: Parameters) -> Result<Response, LokiError> {
     let limit = limit(&parameters)?;
     let body = move |fields: Vec<DetectedField>| {
         let field = fields.into_iter().find(|field| field.label == name).unwrap_or_default();
         json!({"values": Vec::from_iter(field.values.into_iter().take(limit)), "limit": limit})
     };
-    respond_with_fields(&state, &parameters, body).await
+    respond_with_fields(&parameters, body).await
 }
 
 /// Returns the parameter `limit`, whose former name is `field_limit`.
@@ -65,22 +56,16 @@ fn limit(parameters: &Parameters) -> Result<usize, LokiError> {
 
 /// Detects the fields, and builds the response from them on the blocking pool.
 async fn respond_with_fields(
-    state: &ReadState,
     parameters: &Parameters,
     body: impl FnOnce(Vec<DetectedField>) -> Value + Send + 'static,
 ) -> Result<Response, LokiError> {
-    let times = parameters.times(QUERY_SINCE_NANOS)?;
-    let kind = QueryTime::Range {
-        start_unix_nano: times.start,
-        end_unix_nano: times.end,
-        step_nanos: parameters.step_nanos(&times)?,
-    };
+    let kind = parameters.range()?;
     let query = QueryParameters {
         kind,
         limit: parameters.count("line_limit")?.unwrap_or(LINES_DEFAULT),
         direction: Direction::Backward,
     };
-    let plan = plan(state, parameters.query()?, query).await?;
+    let plan = plan(&parameters.state, parameters.query()?, query).await?;
     let not_logs = || LokiError::bad("fields are detected in log queries only");
     if !matches!(plan, logql::Plan::Entries(_)) {
         return Err(not_logs());
@@ -89,5 +74,5 @@ async fn respond_with_fields(
         QueryResult::Entries(entries) => respond::top_level(body(detect_fields(&entries)), found.incomplete),
         _ => Err(not_logs()),
     };
-    execute(state, &parameters.tenant, LeafOptions::default(), plan, detect).await
+    execute(&parameters.state, &parameters.tenant, LeafOptions::default(), plan, detect).await
 }

@@ -1,7 +1,6 @@
 //! Loki's `format_query` endpoint.
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use oteld_query::logql;
@@ -10,16 +9,12 @@ use serde_json::json;
 use super::error::LokiError;
 use super::parameters::Parameters;
 use super::respond;
-use crate::read::leaf_client::ReadState;
 
 /// Validates and formats a query. This endpoint has an error format of its own.
-pub(super) async fn query(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn query(parameters: Parameters) -> Result<Response, LokiError> {
     let text = parameters.query()?;
-    let length_max = state.limits.query_length_max;
-    match state.env.tasks.blocking(move || logql::format_query(&text, length_max)).await {
+    let length_max = parameters.state.limits.query_length_max;
+    match parameters.state.env.tasks.blocking(move || logql::format_query(&text, length_max)).await {
         Ok(formatted) => respond::data(formatted, Vec::new()),
         Err(error) => {
             let body = json!({"status": "invalid-query", "error": error.message});

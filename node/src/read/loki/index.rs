@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use axum::extract::State;
 use axum::response::Response;
 use oteld_query::QueryError;
 use oteld_query::logql::{
@@ -19,19 +18,16 @@ use super::parameters::{LABELS_SINCE_NANOS, Parameters, QUERY_SINCE_NANOS};
 use super::respond;
 use crate::read::execute::logql::{execute, plan};
 use crate::read::execute::run;
-use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome};
 
 /// Entry count and total line bytes of each log stream.
 type Volumes = BTreeMap<Labels, (u64, u64)>;
 
 /// Handles `index/stats`: counts streams, entries and line bytes. `chunks` is always 0, since oteld has no
 /// Loki chunks.
-pub(super) async fn stats(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
-    let selector = parameters.selector(&state.env.tasks).await?.unwrap_or_default();
-    let found = volumes(&state, &parameters, selector, QUERY_SINCE_NANOS).await?;
+pub(super) async fn stats(parameters: Parameters) -> Result<Response, LokiError> {
+    let selector = parameters.selector().await?.unwrap_or_default();
+    let found = volumes(&parameters, selector, QUERY_SINCE_NANOS).await?;
     let entries: u64 = found.value.values().map(|(entries, _)| entries).sum();
     let bytes: u64 = found.value.values().map(|(_, bytes)| bytes).sum();
     let body = json!({"streams": found.value.len(), "chunks": 0, "bytes": bytes, "entries": entries});
@@ -40,12 +36,9 @@ pub(super) async fn stats(
 
 /// Handles `index/volume`: sums log bytes grouped by `targetLabels` (default: the selector's labels), or by
 /// label name with `aggregateBy=labels`.
-pub(super) async fn volume(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn volume(parameters: Parameters) -> Result<Response, LokiError> {
     let started = Instant::now();
-    let selector = parameters.selector(&state.env.tasks).await?.unwrap_or_default();
+    let selector = parameters.selector().await?.unwrap_or_default();
     let by_name = aggregates_by_name(&parameters)?;
     let targets = target_labels(&parameters);
     let limit = parameters.limit()?;
@@ -55,7 +48,7 @@ pub(super) async fn volume(
     } else {
         targets.clone()
     };
-    let found = volumes(&state, &parameters, selector, LABELS_SINCE_NANOS).await?;
+    let found = volumes(&parameters, selector, LABELS_SINCE_NANOS).await?;
     let mut bytes: BTreeMap<Labels, u64> = BTreeMap::new();
     for (labels, (_, size)) in found.value {
         if !targets.iter().all(|name| labels.contains_key(name)) {
@@ -84,15 +77,12 @@ pub(super) async fn volume(
 }
 
 /// Handles `index/volume_range`: the same sums as [`volume`], for the interval that ends at each step.
-pub(super) async fn volume_range(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn volume_range(parameters: Parameters) -> Result<Response, LokiError> {
     let started = Instant::now();
     if aggregates_by_name(&parameters)? {
         return Err(QueryError::not_supported("`aggregateBy=labels` in index/volume_range").into());
     }
-    let selector = parameters.selector(&state.env.tasks).await?.unwrap_or_default();
+    let selector = parameters.selector().await?.unwrap_or_default();
     let mut by = target_labels(&parameters);
     if let Some(name) = by.iter().find(|name| name.contains(|c: char| !c.is_alphanumeric() && c != '_')) {
         return Err(LokiError::bad(format!("invalid label name {name:?} in targetLabels")));
@@ -111,7 +101,8 @@ pub(super) async fn volume_range(
     let start_unix_nano = bucket_origin(times.start, step_nanos.max(1));
     let end_unix_nano = times.end.saturating_add(step_nanos.saturating_sub(1));
     let kind = QueryTime::Range { start_unix_nano, end_unix_nano, step_nanos };
-    let plan = plan(&state, text, QueryParameters { kind, limit, direction: Direction::Forward }).await?;
+    let plan =
+        plan(&parameters.state, text, QueryParameters { kind, limit, direction: Direction::Forward }).await?;
     let respond = move |outcome: QueryOutcome<QueryResult>| {
         let QueryOutcome { value: mut result, incomplete, rows_scanned, bytes_scanned, budget } = outcome;
         if let QueryResult::Matrix(series) = &mut result {
@@ -123,7 +114,7 @@ pub(super) async fn volume_range(
         let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
         respond::query(result, false, spent, incomplete, budget)
     };
-    execute(&state, &parameters.tenant, LeafOptions::default(), plan, respond).await
+    execute(&parameters.state, &parameters.tenant, LeafOptions::default(), plan, respond).await
 }
 
 fn aggregates_by_name(parameters: &Parameters) -> Result<bool, LokiError> {
@@ -139,13 +130,12 @@ fn target_labels(parameters: &Parameters) -> Vec<String> {
 }
 
 async fn volumes(
-    state: &ReadState,
     parameters: &Parameters,
     selector: Vec<Matcher>,
     since_nanos: u64,
 ) -> Result<QueryOutcome<Volumes>, LokiError> {
     let request = VolumesRequest { selector, time_unix_nano: parameters.times(since_nanos)? };
-    let found = run(state, &parameters.tenant, request, LeafOptions::default()).await?;
+    let found = run(&parameters.state, &parameters.tenant, request, LeafOptions::default()).await?;
     Ok(found.map(|replies| {
         let mut volumes = Volumes::new();
         for stream in replies.into_iter().flatten() {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::response::Response;
 use oteld_query::logql::{LabelListing, Labels, Matcher, StreamsRequest};
 use serde::Serialize;
@@ -13,39 +13,28 @@ use super::parameters::{LABELS_SINCE_NANOS, Parameters};
 use super::respond;
 use crate::read::TRUNCATED;
 use crate::read::execute::run;
-use crate::read::leaf_client::{LeafOptions, ReadState};
+use crate::read::leaf_client::LeafOptions;
 
 /// Handles `labels`: returns the names of all stream labels.
-pub(super) async fn names(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
-    let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
-    let (streams, incomplete) = streams(&state, &parameters, selectors, LabelListing::Names).await?;
+pub(super) async fn names(parameters: Parameters) -> Result<Response, LokiError> {
+    let selectors = parameters.selector().await?.into_iter().collect();
+    let (streams, incomplete) = streams(&parameters, selectors, LabelListing::Names).await?;
     let names: BTreeSet<_> = streams.into_iter().flat_map(Labels::into_keys).collect();
     list(names, &parameters, incomplete)
 }
 
 /// Handles `label/{name}/values`: returns the values of one stream label.
-pub(super) async fn values(
-    State(state): State<ReadState>,
-    Path(name): Path<String>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
-    let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
-    let (streams, incomplete) =
-        streams(&state, &parameters, selectors, LabelListing::Values(name.clone())).await?;
+pub(super) async fn values(Path(name): Path<String>, parameters: Parameters) -> Result<Response, LokiError> {
+    let selectors = parameters.selector().await?.into_iter().collect();
+    let (streams, incomplete) = streams(&parameters, selectors, LabelListing::Values(name.clone())).await?;
     let values: BTreeSet<_> = streams.into_iter().filter_map(|mut labels| labels.remove(&name)).collect();
     list(values, &parameters, incomplete)
 }
 
 /// Handles `series`: returns the label sets of the streams that match any `match[]` selector.
-pub(super) async fn series(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
-    let selectors = parameters.selectors(&state.env.tasks).await?;
-    let (streams, incomplete) = streams(&state, &parameters, selectors, LabelListing::Sets).await?;
+pub(super) async fn series(parameters: Parameters) -> Result<Response, LokiError> {
+    let selectors = parameters.selectors().await?;
+    let (streams, incomplete) = streams(&parameters, selectors, LabelListing::Sets).await?;
     list(streams, &parameters, incomplete)
 }
 
@@ -61,12 +50,9 @@ fn list(
 }
 
 /// Handles `detected_labels`: returns each stream label with its cardinality.
-pub(super) async fn detected(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
-    let selectors = parameters.selector(&state.env.tasks).await?.into_iter().collect();
-    let (streams, incomplete) = streams(&state, &parameters, selectors, LabelListing::Sets).await?;
+pub(super) async fn detected(parameters: Parameters) -> Result<Response, LokiError> {
+    let selectors = parameters.selector().await?.into_iter().collect();
+    let (streams, incomplete) = streams(&parameters, selectors, LabelListing::Sets).await?;
     let mut values: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, value) in streams.into_iter().flatten() {
         values.entry(name).or_default().insert(value);
@@ -77,13 +63,12 @@ pub(super) async fn detected(
 
 /// Returns the distinct label sets of the matching streams, and any partial-result warnings.
 async fn streams(
-    state: &ReadState,
     parameters: &Parameters,
     selectors: Vec<Vec<Matcher>>,
     listing: LabelListing,
 ) -> Result<(BTreeSet<Labels>, Vec<String>), LokiError> {
     let time_unix_nano = parameters.times(LABELS_SINCE_NANOS)?;
     let request = StreamsRequest { selectors, time_unix_nano, listing };
-    let found = run(state, &parameters.tenant, request, LeafOptions::default()).await?;
+    let found = run(&parameters.state, &parameters.tenant, request, LeafOptions::default()).await?;
     Ok((found.value.into_iter().flatten().collect(), found.incomplete))
 }

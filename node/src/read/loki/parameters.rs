@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use axum::extract::{FromRequest, Request};
-use oteld_env::Tasks;
 use oteld_query::QueryError;
-use oteld_query::logql::{Direction, Matcher, parse_selector};
+use oteld_query::logql::{Direction, Matcher, QueryTime, parse_selector};
 
 use super::error::LokiError;
 use super::time::{parse_step, parse_time};
@@ -25,13 +24,13 @@ pub(super) const QUERY_SINCE_NANOS: u64 = HOUR_NANOS;
 /// Default lookback of label and series requests that set neither `start` nor `since`.
 pub(super) const LABELS_SINCE_NANOS: u64 = 6 * HOUR_NANOS;
 
-/// Parameters and relevant headers of a Loki API request.
+/// Parameters and relevant headers of a Loki API request, with the state of the front.
 pub(super) struct Parameters {
+    pub(super) state: ReadState,
     pub(super) tenant: TenantView,
     /// True when the client sent `categorize-labels`.
     pub(super) categorized: bool,
     now_unix_nano: u64,
-    query_length_max: usize,
     list: ParameterList,
 }
 
@@ -49,10 +48,10 @@ impl FromRequest<ReadState> for Parameters {
         let list = list.map_err(|error| LokiError::status(error.status(), error.body_text()))?;
         record_form(&list);
         Ok(Parameters {
+            state: state.clone(),
             tenant,
             categorized,
             now_unix_nano: state.env.clock.now_unix_nanos(),
-            query_length_max: state.limits.query_length_max,
             list,
         })
     }
@@ -77,6 +76,13 @@ impl Parameters {
             return Err(LokiError::bad("end timestamp must not be before or equal to start time"));
         }
         Ok(start..end)
+    }
+
+    /// Returns the time range and the step of a range query.
+    pub(super) fn range(&self) -> Result<QueryTime, LokiError> {
+        let times = self.times(QUERY_SINCE_NANOS)?;
+        let step_nanos = self.step_nanos(&times)?;
+        Ok(QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos })
     }
 
     /// Returns the `time` parameter in Unix nanoseconds; defaults to now.
@@ -137,24 +143,20 @@ impl Parameters {
     }
 
     /// Parses the `query` parameter as a stream selector; `None` if it is absent.
-    pub(super) async fn selector(&self, tasks: &Tasks) -> Result<Option<Vec<Matcher>>, LokiError> {
+    pub(super) async fn selector(&self) -> Result<Option<Vec<Matcher>>, LokiError> {
         let texts = self.get("query").map(str::to_owned).into_iter().collect();
-        Ok(self.parse_selectors(tasks, texts).await?.pop())
+        Ok(self.parse_selectors(texts).await?.pop())
     }
 
     /// Parses all `match[]` and `match` parameters as stream selectors.
-    pub(super) async fn selectors(&self, tasks: &Tasks) -> Result<Vec<Vec<Matcher>>, LokiError> {
+    pub(super) async fn selectors(&self) -> Result<Vec<Vec<Matcher>>, LokiError> {
         let texts = self.list.all("match[]").chain(self.list.all("match")).map(str::to_owned).collect();
-        self.parse_selectors(tasks, texts).await
+        self.parse_selectors(texts).await
     }
 
     /// Parses selectors on the blocking pool, because compiling their regexes can take milliseconds.
-    async fn parse_selectors(
-        &self,
-        tasks: &Tasks,
-        texts: Vec<String>,
-    ) -> Result<Vec<Vec<Matcher>>, LokiError> {
-        let length_max = self.query_length_max;
+    async fn parse_selectors(&self, texts: Vec<String>) -> Result<Vec<Vec<Matcher>>, LokiError> {
+        let length_max = self.state.limits.query_length_max;
         if texts.iter().map(String::len).sum::<usize>() > length_max {
             return Err(LokiError::bad(format!(
                 "the selectors are longer than the limit of {length_max} bytes"
@@ -162,7 +164,7 @@ impl Parameters {
         }
         let parse =
             move || texts.iter().map(|text| parse_selector(text, length_max)).collect::<Result<_, _>>();
-        Ok(tasks.blocking(parse).await?)
+        Ok(self.state.env.tasks.blocking(parse).await?)
     }
 
     /// Fails if the unsupported parameter `name` is set, because ignoring it would give a wrong result.

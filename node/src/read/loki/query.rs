@@ -1,47 +1,35 @@
 //! Loki's `query` and `query_range` endpoints.
 
-use axum::extract::State;
 use axum::response::Response;
 use oteld_query::logql::{QueryParameters, QueryTime};
 use tokio::time::Instant;
 
 use super::error::LokiError;
-use super::parameters::{Parameters, QUERY_SINCE_NANOS};
+use super::parameters::Parameters;
 use super::respond;
 use crate::read::execute::logql::{execute_cached, plan};
 use crate::read::execute::result_cache::is_bypassed;
-use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
+use crate::read::leaf_client::{LeafOptions, QueryOutcome};
 
 /// Handles `query`: evaluates a metric query at a single timestamp.
-pub(super) async fn instant(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn instant(parameters: Parameters) -> Result<Response, LokiError> {
     let kind = QueryTime::Instant { time_unix_nano: parameters.instant()? };
-    run(state, parameters, kind).await
+    run(parameters, kind).await
 }
 
 /// Handles `query_range`: runs a log or metric query over a time range.
-pub(super) async fn range(
-    State(state): State<ReadState>,
-    parameters: Parameters,
-) -> Result<Response, LokiError> {
+pub(super) async fn range(parameters: Parameters) -> Result<Response, LokiError> {
     parameters.reject_unsupported("interval")?;
-    let times = parameters.times(QUERY_SINCE_NANOS)?;
-    let kind = QueryTime::Range {
-        start_unix_nano: times.start,
-        end_unix_nano: times.end,
-        step_nanos: parameters.step_nanos(&times)?,
-    };
-    run(state, parameters, kind).await
+    let kind = parameters.range()?;
+    run(parameters, kind).await
 }
 
-async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Result<Response, LokiError> {
+async fn run(parameters: Parameters, kind: QueryTime) -> Result<Response, LokiError> {
     let started = Instant::now();
     let text = parameters.query()?;
     let limit = parameters.limit()?;
     let direction = parameters.direction()?;
-    let plan = plan(&state, text.clone(), QueryParameters { kind, limit, direction }).await?;
+    let plan = plan(&parameters.state, text.clone(), QueryParameters { kind, limit, direction }).await?;
     let options =
         LeafOptions { bypasses_cache: is_bypassed(parameters.get("nocache")), ..LeafOptions::default() };
     let categorized = parameters.categorized;
@@ -53,5 +41,5 @@ async fn run(state: ReadState, parameters: Parameters, kind: QueryTime) -> Resul
         let spent = respond::QueryStats { rows_scanned, bytes_scanned, elapsed: started.elapsed() };
         respond::query(value, categorized, spent, incomplete, budget)
     };
-    execute_cached(&state, &parameters.tenant, options, &text, plan, respond).await
+    execute_cached(&parameters.state, &parameters.tenant, options, &text, plan, respond).await
 }

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::logql::{Entry, Labels, LogStream, QueryResult, group_streams};
+use oteld_query::promql::number::format_float;
 use serde::ser::{Serialize, SerializeTuple, Serializer};
 use serde_json::{Value, json};
 
@@ -109,18 +110,8 @@ impl Serialize for Sample {
             0 => tuple.serialize_element(&(millis / 1000))?,
             _ => tuple.serialize_element(&(millis as f64 / 1000.0))?,
         }
-        tuple.serialize_element(&number(self.value))?;
+        tuple.serialize_element(&format_float(self.value))?;
         tuple.end()
-    }
-}
-
-/// Formats a value like Go's `strconv.FormatFloat(value, 'f', -1, 64)`.
-fn number(value: f64) -> String {
-    match value {
-        _ if value.is_nan() => "NaN".to_owned(),
-        f64::INFINITY => "+Inf".to_owned(),
-        f64::NEG_INFINITY => "-Inf".to_owned(),
-        _ => value.to_string(),
     }
 }
 

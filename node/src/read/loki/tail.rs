@@ -12,7 +12,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::State;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::response::Response;
@@ -84,7 +83,6 @@ impl Slots {
 }
 
 async fn tail(
-    State(state): State<ReadState>,
     Extension(slots): Extension<Arc<Slots>>,
     Extension(context): Extension<RequestContext>,
     (headers, uri): (HeaderMap, Uri),
@@ -106,8 +104,8 @@ async fn tail(
     let kind = QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos: 1 };
     let query = QueryParameters { kind, limit: parameters.limit()?, direction: Direction::Backward };
     let text = parameters.query()?;
-    let limits = state.limits.clone();
-    let mut plan = state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
+    let limits = parameters.state.limits.clone();
+    let mut plan = parameters.state.env.tasks.blocking(move || logql::plan(&text, query, &limits)).await?;
     let Plan::Entries(request) = &mut plan else {
         return Err(LokiError::bad("only log queries can be tailed"));
     };
@@ -126,7 +124,7 @@ async fn tail(
     };
     let slot = slots.acquire(parameters.tenant.strictest(|_| None)).ok_or_else(busy)?;
     let follower =
-        Follower { state, context, parameters, plan, cursor: Cursor::new(times.start, delay), _slot: slot };
+        Follower { context, parameters, plan, cursor: Cursor::new(times.start, delay), _slot: slot };
     let upgrade = upgrade.protocols([SUBPROTOCOL_NAME]).max_message_size(MESSAGE_BYTES_MAX);
     Ok(upgrade.on_upgrade(|socket| follower.follow(socket)))
 }
@@ -137,7 +135,6 @@ fn nanos(duration: Duration) -> u64 {
 
 /// State of one live tail connection.
 struct Follower {
-    state: ReadState,
     context: RequestContext,
     parameters: Parameters,
     plan: Plan,
@@ -188,21 +185,26 @@ impl Follower {
 
     /// Queries the cluster and returns a message with the unsent lines; `None` if there is nothing to report.
     async fn next_message(&mut self) -> Result<Option<String>, LokiError> {
-        let now = self.state.env.clock.now_unix_nanos();
+        let now = self.parameters.state.env.clock.now_unix_nanos();
         let Plan::Entries(request) = &mut self.plan else { return Ok(None) };
         request.time_unix_nano = self.cursor.times(now);
         let limit = request.limit;
         let tenant = &self.parameters.tenant;
-        let found =
-            execute(&self.state, tenant, LeafOptions::default(), self.plan.clone(), Ok::<_, LokiError>)
-                .await?;
+        let found = execute(
+            &self.parameters.state,
+            tenant,
+            LeafOptions::default(),
+            self.plan.clone(),
+            Ok::<_, LokiError>,
+        )
+        .await?;
         let QueryResult::Entries(entries) = found.value else { return Ok(None) };
         let is_truncated = entries.len() >= limit;
         let missing = (!found.incomplete.is_empty()).then(|| found.incomplete.join("; "));
         let (entries, dropped) = self.cursor.take(now, entries, is_truncated, missing);
         if let Plan::Entries(request) = &mut self.plan {
             // The client's limit applies only to the initial lines.
-            request.limit = self.state.limits.entries_max;
+            request.limit = self.parameters.state.limits.entries_max;
         }
         if entries.is_empty() && dropped.is_none() {
             return Ok(None);

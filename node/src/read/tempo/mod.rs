@@ -11,7 +11,7 @@ mod tags;
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, Path, State};
+use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -20,11 +20,12 @@ use oteld_columnar::scan::ScanBudget;
 use oteld_query::traceql::{NamesReply, NamesRequest};
 use oteld_query::{Limits, QueryError};
 use prost::Message;
+use serde::Serialize;
 use serde_json::json;
 
-use super::trace_json;
+use super::otlp_json::{Dialect, spans_under};
 use super::trace_proto::{self, PartialStatus, TraceByIdMetrics, TraceByIdResponse};
-use super::traces::{self, Failure, Params, list_response, mark_partial};
+use super::traces::{self, Failure, Params, TraceRequest, list_response, mark_partial};
 use crate::read::execute;
 use crate::read::execute::result_cache::is_bypassed;
 use crate::read::json_body::{charged_body, json_response};
@@ -45,20 +46,14 @@ pub fn router() -> Router<ReadState> {
         .route("/tempo/api/v2/search/tags", get(tags_v2))
         .route(
             "/tempo/api/search/tag/{tag}/values",
-            get(async |state, tag, context, query| values(state, tag, context, query, tags::values_v1).await),
+            get(async |request, tag| values(request, tag, tags::values_v1).await),
         )
         .route(
             "/tempo/api/v2/search/tag/{tag}/values",
-            get(async |state, tag, context, query| values(state, tag, context, query, tags::values_v2).await),
+            get(async |request, tag| values(request, tag, tags::values_v2).await),
         )
-        .route(
-            "/tempo/api/metrics/query_range",
-            get(async |state, context, query| metrics(state, context, query, true).await),
-        )
-        .route(
-            "/tempo/api/metrics/query",
-            get(async |state, context, query| metrics(state, context, query, false).await),
-        )
+        .route("/tempo/api/metrics/query_range", get(async |request| metrics(request, true).await))
+        .route("/tempo/api/metrics/query", get(async |request| metrics(request, false).await))
 }
 
 /// An error rendered as plain text, as in Tempo.
@@ -92,15 +87,13 @@ async fn buildinfo() -> Response {
 /// Fetches one trace by id, restricted to the request's time range if it has one, and calls `respond` with it on the
 /// blocking pool.
 async fn trace_response(
-    state: &ReadState,
+    TraceRequest { state, context, params }: TraceRequest,
     trace_id: &str,
-    context: &RequestContext,
-    params: Params,
     respond: impl FnOnce(QueryOutcome<trace_proto::Trace>) -> Result<Response, QueryError> + Send + 'static,
 ) -> Result<Response, TempoError> {
     let trace_id = traces::trace_id(trace_id)?;
     let time = search::time(&params)?;
-    let mut found = execute::traceql::by_id(state, &context.view()?, [trace_id].into(), time).await?;
+    let mut found = execute::traceql::by_id(&state, &context.view()?, [trace_id].into(), time).await?;
     let incomplete = found.incomplete.clone();
     let rows = found.value.remove(&trace_id).ok_or_else(|| Failure::of_missing_trace(&incomplete))?;
     let response =
@@ -120,45 +113,61 @@ fn protobuf(message: &impl Message, budget: Arc<ScanBudget>) -> Result<Response,
 
 /// Handles the v1 trace lookup. Returns a `tempopb.Trace`.
 async fn trace_v1(
-    State(state): State<ReadState>,
+    request: TraceRequest,
     Path(trace_id): Path<String>,
-    Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
-    params: Params,
 ) -> Result<Response, TempoError> {
     let respond = move |found: QueryOutcome<trace_proto::Trace>| {
         let mut response = if wants_protobuf(&headers) {
             protobuf(&found.value, found.budget)?
         } else {
-            json_response(&trace_json::trace_v1(&found.value.resource_spans), found.budget)?
+            // The v1 API uses a legacy name.
+            json_response(
+                &spans_under("batches", &found.value.resource_spans, Dialect::Protobuf),
+                found.budget,
+            )?
         };
         if !found.incomplete.is_empty() {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
         Ok(response)
     };
-    trace_response(&state, &trace_id, &context, params, respond).await
+    trace_response(request, &trace_id, respond).await
+}
+
+/// The JSON form of a [`TraceByIdResponse`].
+#[derive(Serialize)]
+struct TraceByIdJson<T> {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    message: String,
+    metrics: serde_json::Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<&'static str>,
+    trace: T,
 }
 
 /// Handles the v2 trace lookup. Returns a `tempopb.TraceByIDResponse`.
 async fn trace_v2(
-    State(state): State<ReadState>,
+    request: TraceRequest,
     Path(trace_id): Path<String>,
-    Extension(context): Extension<RequestContext>,
     headers: HeaderMap,
-    params: Params,
 ) -> Result<Response, TempoError> {
     let respond = move |found: QueryOutcome<trace_proto::Trace>| {
         let message = found.incomplete.join("; ");
         if !wants_protobuf(&headers) {
-            return json_response(&trace_json::trace_v2(&found.value.resource_spans, &message), found.budget);
+            let trace = spans_under("resourceSpans", &found.value.resource_spans, Dialect::Protobuf);
+            let status = (!message.is_empty()).then_some("PARTIAL");
+            return json_response(
+                &TraceByIdJson { message, metrics: json!({}), status, trace },
+                found.budget,
+            );
         }
         let status = if message.is_empty() { PartialStatus::Complete } else { PartialStatus::Partial };
         let trace = Some(found.value);
         let metrics = Some(TraceByIdMetrics {});
         protobuf(&TraceByIdResponse { trace, metrics, status: status.into(), message }, found.budget)
     };
-    trace_response(&state, &trace_id, &context, params, respond).await
+    trace_response(request, &trace_id, respond).await
 }
 
 /// Parses request parameters on the blocking pool, because compiling regexes can take milliseconds.
@@ -172,11 +181,7 @@ async fn read<T: Send + 'static>(
     Ok(state.env.tasks.blocking(move || read(&params, &limits)).await?)
 }
 
-async fn search(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, TempoError> {
+async fn search(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, TempoError> {
     let request = read(&state, &params, search::search_request).await?;
     let mut found = execute::traceql::search(&state, &context.view()?, request).await?;
     hide_if_restricted(&context, &mut found.value.inspected_traces);
@@ -202,22 +207,14 @@ async fn names(
     }
 }
 
-async fn tags_v1(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, TempoError> {
+async fn tags_v1(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, TempoError> {
     let query = read(&state, &params, tags::tags_query).await?;
     let only_intrinsics = query.with_intrinsics && query.request.is_none();
     let found = names(&state, &context, &params, query.request).await?;
     Ok(mark_partial(Json(tags::tags_v1(found.value, only_intrinsics)).into_response(), &found.incomplete))
 }
 
-async fn tags_v2(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
-) -> Result<Response, TempoError> {
+async fn tags_v2(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, TempoError> {
     let query = read(&state, &params, tags::tags_query).await?;
     let found = names(&state, &context, &params, query.request).await?;
     Ok(mark_partial(
@@ -228,10 +225,8 @@ async fn tags_v2(
 
 /// Handles a tag values request. `shape` renders the v1 or v2 response.
 async fn values(
-    State(state): State<ReadState>,
+    TraceRequest { state, context, params }: TraceRequest,
     Path(tag): Path<String>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
     shape: fn(NamesReply) -> serde_json::Value,
 ) -> Result<Response, TempoError> {
     let request =
@@ -242,9 +237,7 @@ async fn values(
 
 /// Handles a TraceQL metrics query, either range or instant.
 async fn metrics(
-    State(state): State<ReadState>,
-    Extension(context): Extension<RequestContext>,
-    params: Params,
+    TraceRequest { state, context, params }: TraceRequest,
     is_range: bool,
 ) -> Result<Response, TempoError> {
     let now = state.env.clock.now_unix_nanos();

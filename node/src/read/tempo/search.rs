@@ -5,19 +5,20 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use oteld_columnar::model::AnyValue;
+use oteld_ingest::decode::schema::KEY_VALUE;
 use oteld_query::traceql::ShardSample;
 use oteld_query::traceql::ast::{AttributeScope, Expr, Field, Op, STATUS_NAMES, Spanset, Value};
 use oteld_query::traceql::search::SPANS_PER_TRACE_MAX;
 use oteld_query::traceql::{self, SearchReply, SearchRequest, SpanSummary, TraceSummary};
 use oteld_query::{Limits, QueryError};
 use serde::Serialize;
-use serde_json::Value as Json;
 
 use super::logfmt;
 use crate::read::json_body::lazy_list;
 use crate::read::leaf_client::QueryOutcome;
+use crate::read::otlp_json::{Dialect, OtlpJson};
+use crate::read::trace_proto;
 use crate::read::traces::{ALL_TIME, Params, duration};
-use crate::read::{trace_json, trace_proto};
 
 /// Default maximum number of traces in a search result.
 const LIMIT: usize = 20;
@@ -39,7 +40,7 @@ struct SearchResponse<L> {
     metrics: SearchMetrics,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct TraceSearchMetadata {
     #[serde(rename = "traceID")]
@@ -72,16 +73,16 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Serialize)]
 struct SpanSet {
     spans: Vec<Span>,
     matched: u32,
     /// Grouping keys and aggregate values that the query's pipeline computed for this span set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    attributes: Vec<Json>,
+    attributes: Vec<OtlpJson>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Span {
     #[serde(rename = "spanID")]
@@ -91,7 +92,7 @@ struct Span {
     start_time_unix_nano: String,
     duration_nanos: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    attributes: Vec<Json>,
+    attributes: Vec<OtlpJson>,
 }
 
 #[derive(Debug, Serialize)]
@@ -286,6 +287,8 @@ fn span(span: &SpanSummary) -> Span {
 }
 
 /// Converts attributes to OTLP `KeyValue` JSON objects.
-pub(super) fn attributes(of: &[(String, AnyValue)]) -> Vec<Json> {
-    of.iter().map(|(key, value)| trace_json::key_value(&trace_proto::key_value(key, value))).collect()
+pub(super) fn attributes(of: &[(String, AnyValue)]) -> Vec<OtlpJson> {
+    of.iter()
+        .map(|(key, value)| OtlpJson::new(&KEY_VALUE, &trace_proto::key_value(key, value), Dialect::Protobuf))
+        .collect()
 }

@@ -6,7 +6,7 @@
 //! errors. As in protobuf, the arrays of duplicate keys are joined, and otherwise the last one wins. Enums must be numbers.
 
 pub(super) mod lexer;
-mod schema;
+pub mod schema;
 
 use std::borrow::Cow;
 use std::fmt;

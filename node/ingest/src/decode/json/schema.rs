@@ -1,8 +1,8 @@
-//! Schema tables for OTLP requests: the JSON names, field numbers and types of opentelemetry-proto 1.x.
+//! Schema tables for reading and writing OTLP/JSON: the names, field numbers and types of opentelemetry-proto 1.x.
 
 /// The type of a field, which says how its value is written in JSON and on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
+pub enum Type {
     String,
     /// Bytes, base64-encoded in JSON.
     Bytes,
@@ -31,20 +31,22 @@ pub(super) enum Type {
 
 /// A field of a message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Field {
+pub struct Field {
     /// JSON name, in lowerCamelCase.
-    pub(super) name: &'static str,
-    pub(super) number: u32,
-    pub(super) kind: Type,
-    pub(super) repeated: bool,
+    pub name: &'static str,
+    pub number: u32,
+    pub kind: Type,
+    pub repeated: bool,
     /// Whether the field's elements are points, log records or spans.
     pub(super) has_items: bool,
+    /// Whether JSON that oteld writes has the field even if it is zero.
+    pub prints_zero: bool,
 }
 
 /// The schema of a protobuf message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Message {
-    pub(super) fields: &'static [Field],
+pub struct Message {
+    pub fields: &'static [Field],
 }
 
 /// Maximum number of fields in any OTLP message; `Span` has the most.
@@ -72,15 +74,19 @@ impl Field {
 }
 
 const fn one(name: &'static str, number: u32, kind: Type) -> Field {
-    Field { name, number, kind, repeated: false, has_items: false }
+    Field { name, number, kind, repeated: false, has_items: false, prints_zero: false }
+}
+
+const fn always(name: &'static str, number: u32, kind: Type) -> Field {
+    Field { prints_zero: true, ..one(name, number, kind) }
 }
 
 const fn many(name: &'static str, number: u32, kind: Type) -> Field {
-    Field { name, number, kind, repeated: true, has_items: false }
+    Field { repeated: true, ..one(name, number, kind) }
 }
 
 const fn items(name: &'static str, number: u32, kind: Type) -> Field {
-    Field { name, number, kind, repeated: true, has_items: true }
+    Field { has_items: true, ..many(name, number, kind) }
 }
 
 const fn attributes(number: u32) -> Field {
@@ -108,7 +114,7 @@ static ARRAY_VALUE: Message = Message { fields: &[many("values", 1, Type::Messag
 
 static KEY_VALUE_LIST: Message = Message { fields: &[many("values", 1, Type::Message(&KEY_VALUE))] };
 
-static KEY_VALUE: Message = Message {
+pub static KEY_VALUE: Message = Message {
     fields: &[
         one("key", 1, Type::String),
         one("value", 2, Type::Message(&ANY_VALUE)),
@@ -143,7 +149,7 @@ static RESOURCE: Message = Message {
 };
 
 /// Schema of `ExportMetricsServiceRequest`.
-pub(super) static METRICS: Message =
+pub static METRICS: Message =
     Message { fields: &[many("resourceMetrics", 1, Type::Message(&RESOURCE_METRICS))] };
 
 static RESOURCE_METRICS: Message =
@@ -174,7 +180,7 @@ static SUM: Message = Message {
     fields: &[
         items("dataPoints", 1, Type::Message(&NUMBER_POINT)),
         TEMPORALITY,
-        one("isMonotonic", 3, Type::Bool),
+        always("isMonotonic", 3, Type::Bool),
     ],
 };
 
@@ -224,7 +230,7 @@ static EXPONENTIAL_POINT: Message = Message {
         TIME,
         one("count", 4, Type::Fixed64),
         one("sum", 5, Type::Double),
-        one("scale", 6, Type::Sint32),
+        always("scale", 6, Type::Sint32),
         one("zeroCount", 7, Type::Fixed64),
         one("positive", 8, Type::Message(&BUCKETS)),
         one("negative", 9, Type::Message(&BUCKETS)),
@@ -232,12 +238,12 @@ static EXPONENTIAL_POINT: Message = Message {
         many("exemplars", 11, Type::Message(&EXEMPLAR)),
         one("min", 12, Type::Double),
         one("max", 13, Type::Double),
-        one("zeroThreshold", 14, Type::Double),
+        always("zeroThreshold", 14, Type::Double),
     ],
 };
 
 static BUCKETS: Message =
-    Message { fields: &[one("offset", 1, Type::Sint32), many("bucketCounts", 2, Type::Uint64)] };
+    Message { fields: &[always("offset", 1, Type::Sint32), many("bucketCounts", 2, Type::Uint64)] };
 
 static SUMMARY_POINT: Message = Message {
     fields: &[
@@ -245,14 +251,14 @@ static SUMMARY_POINT: Message = Message {
         START_TIME,
         TIME,
         one("count", 4, Type::Fixed64),
-        one("sum", 5, Type::Double),
+        always("sum", 5, Type::Double),
         many("quantileValues", 6, Type::Message(&QUANTILE)),
         one("flags", 8, Type::Uint32),
     ],
 };
 
 static QUANTILE: Message =
-    Message { fields: &[one("quantile", 1, Type::Double), one("value", 2, Type::Double)] };
+    Message { fields: &[always("quantile", 1, Type::Double), always("value", 2, Type::Double)] };
 
 static EXEMPLAR: Message = Message {
     fields: &[
@@ -266,8 +272,7 @@ static EXEMPLAR: Message = Message {
 };
 
 /// Schema of `ExportLogsServiceRequest`.
-pub(super) static LOGS: Message =
-    Message { fields: &[many("resourceLogs", 1, Type::Message(&RESOURCE_LOGS))] };
+pub static LOGS: Message = Message { fields: &[many("resourceLogs", 1, Type::Message(&RESOURCE_LOGS))] };
 
 static RESOURCE_LOGS: Message =
     Message { fields: &[RESOURCE_FIELD, many("scopeLogs", 2, Type::Message(&SCOPE_LOGS)), SCHEMA_URL] };
@@ -292,16 +297,17 @@ static LOG_RECORD: Message = Message {
 };
 
 /// Schema of `ExportTraceServiceRequest`.
-pub(super) static TRACES: Message =
-    Message { fields: &[many("resourceSpans", 1, Type::Message(&RESOURCE_SPANS))] };
+pub static TRACES: Message = Message { fields: &[many("resourceSpans", 1, Type::Message(&RESOURCE_SPANS))] };
 
-static RESOURCE_SPANS: Message =
+pub static RESOURCE_SPANS: Message =
     Message { fields: &[RESOURCE_FIELD, many("scopeSpans", 2, Type::Message(&SCOPE_SPANS)), SCHEMA_URL] };
 
 static SCOPE_SPANS: Message =
     Message { fields: &[SCOPE_FIELD, items("spans", 2, Type::Message(&SPAN)), SCHEMA_URL] };
 
-static SPAN: Message = Message {
+pub const SPAN_TYPE_FIELD: Field = one("type", 17, Type::String);
+
+pub static SPAN: Message = Message {
     fields: &[
         one("traceId", 1, Type::HexBytes),
         one("spanId", 2, Type::HexBytes),
@@ -319,7 +325,7 @@ static SPAN: Message = Message {
         one("droppedLinksCount", 14, Type::Uint32),
         one("status", 15, Type::Message(&STATUS)),
         one("flags", 16, Type::Fixed32),
-        one("type", 17, Type::String),
+        SPAN_TYPE_FIELD,
     ],
 };
 

@@ -1,6 +1,5 @@
 //! The export endpoint: pages of stored rows, as OTLP (`docs/design/object-storage.md`).
 
-mod json;
 mod native_histogram;
 mod proto;
 
@@ -16,6 +15,7 @@ use oteld_api::export::{
 use oteld_columnar::model::{Rows, Signal};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::cancellation_point;
+use oteld_ingest::decode::schema;
 use oteld_query::QueryError;
 use oteld_query::export::{Cursor, ExportRequest, Page};
 use oteld_query::footprint::grow;
@@ -24,7 +24,8 @@ use prost::Message;
 use super::request::{ApiRequest, ApiResult, invalid, ordered};
 use crate::read::execute::{merge, run_merged};
 use crate::read::json_body::charged_body;
-use crate::read::{trace_json, trace_proto};
+use crate::read::otlp_json::{Dialect, OtlpJson};
+use crate::read::trace_proto;
 
 const PAGE_BYTES: usize = 16 << 20;
 const PAGE_BYTES_MAX: usize = 64 << 20;
@@ -105,18 +106,19 @@ fn chunk_lengths(rows: &Rows) -> Vec<usize> {
 
 /// Encodes an export request. Concatenated protobuf requests are one request.
 fn encode(rows: &Rows, encoding: Encoding) -> Vec<u8> {
-    let line = match (rows, encoding) {
-        (Rows::Metrics(rows), Encoding::Protobuf) => return proto::metrics(rows).encode_to_vec(),
-        (Rows::Logs(rows), Encoding::Protobuf) => return proto::logs(rows).encode_to_vec(),
-        (Rows::Traces(rows), Encoding::Protobuf) => return trace_proto::trace(rows).encode_to_vec(),
-        (Rows::Metrics(rows), Encoding::Json) => serde_json::to_vec(&json::metrics(&proto::metrics(rows))),
-        (Rows::Logs(rows), Encoding::Json) => serde_json::to_vec(&json::logs(&proto::logs(rows))),
-        (Rows::Traces(rows), Encoding::Json) => serde_json::to_vec(&trace_json::otlp(
-            &trace_proto::trace(rows).resource_spans,
-            trace_json::Dialect::Export,
-        )),
-    };
-    let mut line = line.expect("all keys are strings");
+    match rows {
+        Rows::Metrics(rows) => encode_message(&schema::METRICS, &proto::metrics(rows), encoding),
+        Rows::Logs(rows) => encode_message(&schema::LOGS, &proto::logs(rows), encoding),
+        Rows::Traces(rows) => encode_message(&schema::TRACES, &trace_proto::trace(rows), encoding),
+    }
+}
+
+fn encode_message(schema: &'static schema::Message, message: &impl Message, encoding: Encoding) -> Vec<u8> {
+    if encoding == Encoding::Protobuf {
+        return message.encode_to_vec();
+    }
+    let json = OtlpJson::new(schema, message, Dialect::Export);
+    let mut line = serde_json::to_vec(&json).expect("all keys are strings");
     line.push(b'\n');
     line
 }
