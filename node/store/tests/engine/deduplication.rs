@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use oteld_columnar::batch::Batch;
 use oteld_columnar::column::canonical::{row_bytes, value_bytes};
+use oteld_columnar::model::sample::Sample;
 use oteld_columnar::model::{
     AnyValue, Attributes, LogRow, MetricKind, PointValue, RequestId, Rows, Series, Shard, Signal, Span,
     SpanRow, Temporality, Tenant, Window,
@@ -232,12 +233,14 @@ async fn deltas_of_one_time_count_once_for_each_amount() {
         let mut world = dataset::world(seed);
         let store = world.open().await;
         let random = world.random.clone();
-        let sample = Request::sample(&random, Signal::Metrics, 200, START..START + 1);
-        let all = sample
-            .parts
-            .into_iter()
-            .flat_map(|(_, rows)| if let Rows::Metrics(rows) = rows { rows } else { vec![] });
-        let template = all.into_iter().find(|row| row.series.metric.kind == kind).unwrap();
+        let sample =
+            Sample { tenant: Tenant::default(), time_unix_nano: START..START + 1, request: RequestId(0) };
+        let template = loop {
+            let Rows::Metrics(mut rows) = sample.rows(&random, Signal::Metrics, 1) else { unreachable!() };
+            if let Some(row) = rows.pop_if(|row| row.series.metric.kind == kind) {
+                break row;
+            }
+        };
         let mut expected = BTreeSet::new();
         for _ in 0..12 {
             let mut row = template.clone();
