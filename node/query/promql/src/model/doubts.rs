@@ -20,6 +20,8 @@ const REBOUND_POINTS_MAX: usize = 2;
 pub(crate) enum Doubt {
     /// The first value of a counter is too large for the time since its start.
     FirstValue,
+    /// A counter that its writer's previous export lacked appears with a value that is too large for one interval.
+    OldTotal,
     /// A counter has a new start time, but its value continues.
     ContinuedValue,
     /// A counter restarts with a value that is too large for the time since its start. As in Prometheus, only the values count.
@@ -44,7 +46,11 @@ impl Doubt {
     /// Returns whether this changes the result of a selector, given whether the query treats it as a counter.
     pub(crate) fn affects(self, is_counter: bool) -> bool {
         match self {
-            Doubt::FirstValue | Doubt::ContinuedValue | Doubt::LargeReset | Doubt::MixedWriters => is_counter,
+            Doubt::FirstValue
+            | Doubt::OldTotal
+            | Doubt::ContinuedValue
+            | Doubt::LargeReset
+            | Doubt::MixedWriters => is_counter,
             Doubt::MayHaveEnded | Doubt::UnknownLevel => !is_counter,
             Doubt::VaryingStart | Doubt::VaryingResource | Doubt::OverlappingDeltas | Doubt::SharedStart => {
                 true
@@ -59,6 +65,10 @@ impl Doubt {
             Doubt::FirstValue => format!(
                 "the first value of the counter {name:?} is too large for the time since its start, so it does not \
                  count as an increase: its sender probably reports the total of another program"
+            ),
+            Doubt::OldTotal => format!(
+                "the counter {name:?} appears with a value that is too large for one export interval, so it does not \
+                 count as a sudden increase: its earlier points were probably filtered out or rejected"
             ),
             Doubt::ContinuedValue => format!(
                 "the counter {name:?} has a new start time although its value continues, so that does not count as a \

@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use itertools::Itertools;
 use oteld_columnar::model::tombstone::{Deletion, whole_days};
-use oteld_columnar::model::{Resource, Series, Signal, Window};
+use oteld_columnar::model::{Metric, Resource, Scope, Series, Signal, Window};
 use oteld_columnar::scan::{PointProjection, SelectSeries, SeriesPredicate, SeriesSamples};
 use oteld_env::cancellation_point;
 use oteld_env::objects::coalesce;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::instants::millis;
 use super::newcomers::{Newcomer, metric_hash, resource_hash, stream_hash};
+use super::resets::is_from_sdk;
 use super::runs::SIMULTANEOUS_MS;
 use super::{MARGIN_NANOS, is_delta};
 use crate::Windows;
@@ -26,6 +28,9 @@ const EXPORT_NANOS: u64 = SIMULTANEOUS_MS as u64 * 1_000_000;
 
 /// A process creates its instruments within this time. Replicas whose exports happen to coincide rarely started so close.
 const STARTUP_NANOS: u64 = 30_000_000_000;
+
+/// How far back a writer's previous export is sought. This covers two export intervals of 15 minutes.
+const LOOKBACK_NANOS: u64 = 31 * 60_000_000_000;
 
 /// A series that returns within this time is recognized as an old one.
 pub(crate) const ABSENCE_NANOS_MAX: u64 = 24 * 3_600_000_000_000;
@@ -56,7 +61,9 @@ impl Inquiry {
     fn times(&self, newcomer: &Newcomer) -> Range<u64> {
         let time = newcomer.time_unix_nano;
         match self.question {
-            Question::PreviousExport => time.saturating_sub(MARGIN_NANOS)..time.saturating_add(EXPORT_NANOS),
+            Question::PreviousExport => {
+                time.saturating_sub(LOOKBACK_NANOS)..time.saturating_add(EXPORT_NANOS)
+            }
             Question::EarlierPoints => {
                 time.saturating_sub(ABSENCE_NANOS_MAX).max(newcomer.start_unix_nano)..time
             }
@@ -105,15 +112,18 @@ pub struct Evidence {
     pub(super) intervals_ms: BTreeMap<Newcomer, i64>,
     /// The newcomers whose total may be older than that export.
     pub(super) old: BTreeSet<Newcomer>,
+    /// The newcomers whose writer would have exported something without them, or whose previous export may have expired.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) accompanied: BTreeSet<Newcomer>,
 }
 
 impl Evidence {
     pub(crate) fn is_empty(&self) -> bool {
-        self.intervals_ms.is_empty() && self.old.is_empty()
+        self.intervals_ms.is_empty() && self.old.is_empty() && self.accompanied.is_empty()
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        (self.intervals_ms.len() + self.old.len()) * Newcomer::BYTES
+        (self.intervals_ms.len() + self.old.len() + self.accompanied.len()) * Newcomer::BYTES
     }
 
     fn add_interval(&mut self, newcomer: Newcomer, interval_ms: i64) {
@@ -132,6 +142,7 @@ impl Merge for Evidence {
             self.add_interval(newcomer, interval_ms);
         }
         self.old.append(&mut other.old);
+        self.accompanied.append(&mut other.accompanied);
     }
 }
 
@@ -164,6 +175,11 @@ impl Search<'_> {
             instrument.report(evidence);
         }
 
+        let floor = self.context.scan.retention_floor(Signal::Metrics, &self.context.tenant);
+        let at_floor =
+            self.newcomers.iter().filter(|of| of.time_unix_nano.saturating_sub(LOOKBACK_NANOS) < floor);
+        evidence.accompanied.extend(at_floor);
+
         // Any one series of another metric shows an export, so this scan ends early.
         let open = RefCell::new(BTreeMap::<u64, Vec<Newcomer>>::new());
         for newcomer in self.newcomers.iter().filter(|newcomer| !evidence.decides(newcomer)) {
@@ -178,7 +194,12 @@ impl Search<'_> {
             let resource = resource_hash(&found.series.resource);
             let mut newcomers = open.remove(&resource).unwrap_or_default();
             newcomers.retain(|newcomer| {
-                let Some(interval_ms) = export_interval_ms(found, newcomer) else { return true };
+                let Some(interval_ms) = export_interval_ms(found, newcomer) else {
+                    if stream_hash(found.series) != newcomer.stream || !is_from_sdk(found.series) {
+                        evidence.accompanied.insert(*newcomer);
+                    }
+                    return true;
+                };
                 evidence.add_interval(*newcomer, interval_ms);
                 false
             });
@@ -261,6 +282,17 @@ struct Instrument {
     interval_ms: Option<i64>,
     /// The last point of the series that this export lacks, in Unix milliseconds.
     departure_ms: Option<i64>,
+    /// The start times in this export, for each scope that has a metric of this name.
+    starts: Vec<InstrumentStart>,
+}
+
+/// The start time of the first series that was found of an instrument.
+struct InstrumentStart {
+    scope: Arc<Scope>,
+    metric: Arc<Metric>,
+    start_unix_nano: u64,
+    /// Whether another series has a different one. The sender then gives each series its true start time.
+    varies: bool,
 }
 
 impl Instrument {
@@ -271,15 +303,35 @@ impl Instrument {
         let last = last_time(sibling, newcomer.start_unix_nano, time.saturating_add(EXPORT_NANOS));
         self.departure_ms =
             self.departure_ms.max(last.filter(|last| time.abs_diff(*last) > EXPORT_NANOS).map(millis));
+        // Without an instance id, another start time may be that of another replica.
+        if has_own_instance(&sibling.series.resource)
+            && let Some(point) = sibling.within(&(time..time.saturating_add(1)))
+        {
+            self.add_start(sibling.series, point.start_times_unix_nano[0]);
+        }
+    }
+
+    fn add_start(&mut self, Series { scope, metric, .. }: &Series, start_unix_nano: u64) {
+        match self.starts.iter_mut().find(|known| known.scope == *scope && known.metric == *metric) {
+            Some(known) => known.varies |= known.start_unix_nano != start_unix_nano,
+            None => self.starts.push(InstrumentStart {
+                scope: scope.clone(),
+                metric: metric.clone(),
+                start_unix_nano,
+                varies: false,
+            }),
+        }
     }
 
     /// If a series ends with the previous export, a newcomer may be that series with other attributes or in another shard.
     fn report(self, evidence: &mut Evidence) {
+        let has_true_starts = self.starts.iter().any(|start| start.varies);
         for newcomer in self.newcomers {
             let export_ms = self.interval_ms.map(|interval_ms| millis(newcomer.time_unix_nano) - interval_ms);
-            if self
-                .departure_ms
-                .is_some_and(|ms| export_ms.is_none_or(|export_ms| ms + SIMULTANEOUS_MS >= export_ms))
+            if has_true_starts
+                || self
+                    .departure_ms
+                    .is_some_and(|ms| export_ms.is_none_or(|export_ms| ms + SIMULTANEOUS_MS >= export_ms))
             {
                 evidence.old.insert(newcomer);
             } else if let Some(interval_ms) = self.interval_ms {
@@ -302,7 +354,8 @@ fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<
     let previous = if has_id && is_delta(found.series.metric.kind) {
         Some(start).filter(|start| time.saturating_sub(*start) < MARGIN_NANOS)?
     } else if has_id || start.abs_diff(newcomer.start_unix_nano) <= STARTUP_NANOS {
-        last_time(found, start, time.saturating_sub(EXPORT_NANOS))?
+        last_time(found, start, time.saturating_sub(EXPORT_NANOS))
+            .or_else(|| slow_export(found, start, time))?
     } else {
         return None;
     };
@@ -315,6 +368,18 @@ fn last_time(found: &SeriesSamples<'_>, start_unix_nano: u64, end_unix_nano: u64
     let points = found.within(&(end_unix_nano.saturating_sub(MARGIN_NANOS - EXPORT_NANOS)..end_unix_nano))?;
     let row = points.start_times_unix_nano.iter().rposition(|start| *start == start_unix_nano)?;
     Some(points.times_unix_nano[row])
+}
+
+/// Returns the time of a writer's previous point beyond the margin, if such gaps are its export interval and not an outage.
+fn slow_export(found: &SeriesSamples<'_>, start_unix_nano: u64, time_unix_nano: u64) -> Option<u64> {
+    let earlier = time_unix_nano.saturating_sub(LOOKBACK_NANOS)..time_unix_nano.saturating_sub(EXPORT_NANOS);
+    let points = found.within(&earlier)?;
+    let rows = points.times_unix_nano.iter().zip(points.start_times_unix_nano).rev();
+    let mut times = rows.filter(|(_, start)| **start == start_unix_nano).map(|(time, _)| *time);
+    let previous = times.next()?;
+    let before = times.next().unwrap_or(start_unix_nano);
+    ((time_unix_nano - previous).abs_diff(previous.saturating_sub(before)) <= EXPORT_NANOS)
+        .then_some(previous)
 }
 
 /// Returns whether a deletion may have removed the points just before a newcomer.

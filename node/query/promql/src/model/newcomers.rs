@@ -61,7 +61,15 @@ pub(super) fn stream_hash(series: &Series) -> u64 {
     series_id(&Tenant::default(), &series.resource, &scope, &series.metric, &series.attributes).0 as u64
 }
 
-/// The time of the last export that lacked each newcomer, in Unix milliseconds.
+/// What the other points of its writer show about a newcomer.
+pub(super) enum Birth {
+    /// The export at this time, in Unix milliseconds, lacked it.
+    After(i64),
+    /// The writer has no other series, and an SDK sends no empty exports.
+    Unseen,
+}
+
+/// The time of the last export that lacked each newcomer, in Unix milliseconds. Its own time stands for [`Birth::Unseen`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Births(BTreeMap<Newcomer, i64>);
 
@@ -75,8 +83,13 @@ impl Births {
         self.0.is_empty()
     }
 
-    pub(super) fn of(&self, newcomer: &Newcomer) -> Option<i64> {
-        self.0.get(newcomer).copied()
+    pub(super) fn of(&self, newcomer: &Newcomer) -> Option<Birth> {
+        let export_ms = *self.0.get(newcomer)?;
+        Some(if export_ms < millis(newcomer.time_unix_nano) {
+            Birth::After(export_ms)
+        } else {
+            Birth::Unseen
+        })
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -106,8 +119,14 @@ impl BirthSearch {
     }
 
     pub fn advance(&mut self, replies: Vec<SamplesReply>) {
-        let Evidence { intervals_ms, old } =
+        let Evidence { intervals_ms, old, accompanied } =
             Evidence::merge_all(replies.into_iter().map(|reply| reply.evidence).collect());
+        let first = self.inquiry.take().filter(|asked| asked.question == Question::PreviousExport);
+        for newcomer in first.iter().flat_map(|asked| asked.newcomers.difference(&accompanied)) {
+            if !intervals_ms.contains_key(newcomer) {
+                self.births.0.insert(*newcomer, millis(newcomer.time_unix_nano));
+            }
+        }
         for (newcomer, interval_ms) in intervals_ms {
             let export_ms = millis(newcomer.time_unix_nano) - interval_ms;
             if export_ms > millis(newcomer.start_unix_nano) {
@@ -117,8 +136,7 @@ impl BirthSearch {
         self.births.0.retain(|newcomer, _| !old.contains(newcomer));
 
         // After an outage, every series is a newcomer. Only the few that remain are worth a look far back.
-        let is_first = self.inquiry.take().is_some_and(|asked| asked.question == Question::PreviousExport);
-        if is_first {
+        if first.is_some() {
             self.inquiry = Inquiry::new(Question::EarlierPoints, self.births.0.keys().copied().collect());
         }
     }

@@ -14,7 +14,7 @@ use oteld_env::cancellation_point;
 use super::doubts::Doubt;
 use super::instants::{known_start, millis};
 use super::neighbours::{Reading, Step, steps, steps_around};
-use super::newcomers::{Births, Newcomer};
+use super::newcomers::{Birth, Births, Newcomer};
 use super::{MARGIN_MS, is_monotonic};
 
 /// A first value may be this many times the greatest increase in a later interval: processes are busy while they start.
@@ -22,6 +22,12 @@ const FIRST_VALUE_FACTOR: f64 = 20.0;
 
 /// The same for the total that a restart discards without a decrease, which takes a coincidence.
 const DISCARDED_FACTOR: f64 = 3.0;
+
+/// The first value of a newcomer counts up to this amount, whatever follows it: errors often begin with a burst.
+const BURST_MAX: f64 = 1000.0;
+
+/// The default export interval of the SDKs.
+const SDK_INTERVAL_MS: i64 = 60_000;
 
 /// Values that rise in this many consecutive steps are a total, even if each has its own start time.
 const RISING_STEPS_MIN: usize = 4;
@@ -115,11 +121,22 @@ impl Resets {
             cancellation_point();
             let Some(point) = Reading::of(lane, row) else { continue };
             if let Some(newcomer) = newcomer(lane, point, birth_ms) {
-                if let Some(export_ms) = known_births.of(&newcomer) {
+                let export_ms = match known_births.of(&newcomer) {
+                    Some(Birth::After(export_ms)) if is_old_total(lane, point, export_ms) => {
+                        resets.doubts.push((export_ms, Doubt::OldTotal));
+                        None
+                    }
+                    Some(Birth::After(export_ms)) => Some(export_ms),
+                    Some(Birth::Unseen) => silent_export_ms(lane, point),
+                    None => {
+                        resets.newcomers.push(newcomer);
+                        None
+                    }
+                };
+                if let Some(export_ms) = export_ms {
                     resets.births.push(export_ms.max(birth_ms));
                     continue;
                 }
-                resets.newcomers.push(newcomer);
             }
             match doubt(lane, point, birth_ms) {
                 Some(doubt) => resets.doubts.push((birth_ms, doubt)),
@@ -168,6 +185,40 @@ fn newcomer(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<N
     is_late.then(|| Newcomer::new(lane.series, lane.times_unix_nano[point.row], point.start_unix_nano))
 }
 
+/// Returns whether a newcomer was counting before `export_ms`, although that export lacked it. Such a counter keeps rising at
+/// a pace that needs many intervals for its first value, whereas a burst goes on or ends.
+fn is_old_total(lane: &SeriesSamples<'_>, point: Reading, export_ms: i64) -> bool {
+    let origin = Origin::of(lane.series);
+    let seconds = (point.time_ms - export_ms) as f64 / 1e3;
+    let later = later_steps(lane, point);
+    let believed = match later.iter().map(Step::rate).reduce(f64::max) {
+        Some(rate) => BURST_MAX.max(FIRST_VALUE_FACTOR * rate * seconds),
+        None => origin.first_value_max().max(origin.single_point_rate_max() * seconds),
+    };
+    point.count > believed && later.iter().all(Step::rises)
+}
+
+/// Returns when the writer of a newcomer last had nothing to export. Nothing proves that it was connected then, so the result is
+/// `None` for any total that the later increases do not suggest for one interval.
+fn silent_export_ms(lane: &SeriesSamples<'_>, point: Reading) -> Option<i64> {
+    let later = later_steps(lane, point);
+    let export_ms =
+        point.time_ms - later.first().map_or(SDK_INTERVAL_MS, |next| next.to.time_ms - point.time_ms);
+    let increase_max = later.iter().map(|step| step.to.count - step.from.count).fold(0.0, f64::max);
+    let is_new = if increase_max > 0.0 {
+        point.count <= DISCARDED_FACTOR * increase_max
+    } else {
+        point.count <= Origin::Sdk.first_value_max()
+    };
+    is_new.then_some(export_ms)
+}
+
+/// Returns the next few steps of the writer of `point`.
+fn later_steps(lane: &SeriesSamples<'_>, point: Reading) -> Vec<Step> {
+    let later = steps_around(lane, point.row).into_iter().filter(|step| step.from.row >= point.row);
+    later.take_while(|step| !step.changes_start()).collect()
+}
+
 /// Returns the reason not to believe that the counter of `point` was zero at `birth_ms`.
 fn doubt(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Doubt> {
     let origin = Origin::of(lane.series);
@@ -189,6 +240,10 @@ fn doubt(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Doub
         if restart.from.count > believed && !follows_single_point(&steps, restart) {
             return Some(Doubt::ContinuedValue);
         }
+    }
+    // Another program's total would keep rising, so this is the work of a process at its start.
+    if origin == Origin::Sdk && next.is_some() && !later_steps(lane, point).iter().any(Step::rises) {
+        return None;
     }
     let unconfirmed = if next.is_some() { 0.0 } else { origin.single_point_rate_max() * age_seconds };
     let believed = origin.first_value_max().max(FIRST_VALUE_FACTOR * one_interval).max(unconfirmed);

@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 
 use oteld_columnar::model::{Histogram, MetricKind, Point, PointValue, Temporality};
+use proptest::prelude::*;
 
+use super::{Answer, ask};
 use crate::world::{COUNTER, GAUGE, World};
 
 /// The start of a process that has been running for hours, in seconds.
@@ -132,6 +134,130 @@ fn an_old_total_is_no_increase() {
         for seconds in [720.0, 1380.0] {
             assert_eq!(world.query(&format!("{FAILURES} or vector(0)"), seconds), "{} 0", "case {index}");
         }
+    }
+}
+
+#[test]
+fn a_sender_with_a_start_time_for_each_series_is_believed() {
+    for (own_start, expected) in [(STARTED + 600.0, "{} 0"), (STARTED, "{} 500")] {
+        let mut world = service();
+        world.resource.push(("service.instance.id", "a"));
+        // Every other series is on the same leaf, as the series of one metric are.
+        add_payments(&mut world, "ok", exports(STARTED, 0..=30, |minute| 18_000 + minute));
+        add_goroutines(&mut world, 0..=30);
+        add_payments(&mut world, "failed", exports(own_start, 10..=30, |_| 500));
+        // Another library has created its instrument of that name later.
+        world.scope = "library";
+        add_goroutines(&mut world, 0..=30);
+        add_payments(&mut world, "ok", exports(STARTED + 60.0, 0..=30, |minute| minute));
+        assert_eq!(world.query(FAILURES, 700.0), expected);
+    }
+}
+
+#[test]
+fn an_alert_does_not_see_the_only_point_of_a_huge_old_total() {
+    for (count, expected) in [(50_000_000, "{} 0"), (50_000, "{} 50000")] {
+        let mut world = service();
+        add_goroutines(&mut world, 0..=10);
+        add_payments(&mut world, "failed", exports(STARTED, 10..=10, |_| count));
+        assert_eq!(world.query(&format!("{FAILURES} or vector(0)"), 600.0), expected);
+    }
+}
+
+#[test]
+fn the_first_errors_count_if_the_process_has_no_other_metric() {
+    for (first, pace, expected) in [(500, 0, 500.0), (500, 500, 1500.0), (900, 5, 12.0)] {
+        let mut world = service();
+        add_payments(&mut world, "failed", exports(STARTED, 10..=30, |minute| first + pace * (minute - 10)));
+        let increase = ask(&world, FAILURES, 720.0);
+        assert!(
+            (increase.value.unwrap() - expected).abs() < 0.25 * expected,
+            "{:?} for {expected}",
+            increase.value
+        );
+        assert!(!increase.warns);
+    }
+
+    let mut returning = service();
+    add_payments(
+        &mut returning,
+        "failed",
+        [0..=5, 20..=30].map(|minutes| exports(STARTED, minutes, |_| 500)).concat(),
+    );
+    assert_eq!(returning.query(FAILURES, 1380.0), "{} 0");
+}
+
+#[test]
+fn the_first_errors_count_if_exports_are_rare() {
+    let every_tenth =
+        |minutes, count| Vec::from_iter(exports(STARTED, minutes, |_| count).into_iter().step_by(10));
+    let mut world = service();
+    add_payments(&mut world, "ok", every_tenth(0..=60, 7));
+    add_payments(&mut world, "failed", every_tenth(20..=60, 500));
+    world.add("goroutines", "", GAUGE, &[], every_tenth(0..=60, 9));
+    for (seconds, expected) in [(1800.0, "{} 500"), (3300.0, "{} 0")] {
+        assert_eq!(world.query("sum(increase(payments_total[25m]))", seconds), expected);
+    }
+}
+
+#[test]
+fn a_large_amount_at_the_start_of_a_process_counts_unless_it_keeps_rising() {
+    for (pace, counts) in [(0, true), (100, false)] {
+        let mut world = service();
+        add_payments(&mut world, "failed", exports(540.5, 11..=20, |minute| 5_000_000 + pace * minute));
+        let Answer { value, warns } = ask(&world, FAILURES, 780.0);
+        assert_eq!((value.unwrap() >= 5e6, warns), (counts, !counts));
+    }
+}
+
+/// The events of a counter that is first stored in the tenth minute.
+#[derive(Clone, Copy, Debug)]
+enum History {
+    /// It has counted at a steady pace for hours, but a filter has dropped its points.
+    Filtered,
+    /// Its events begin in that minute, and go on.
+    Outage,
+    /// The same, but they end in the next minute.
+    Burst,
+}
+
+impl History {
+    /// Returns the events of each minute from the first to the twentieth, and their number before.
+    fn events(self, pace: i64, jitter: &[i64]) -> (i64, Vec<i64>) {
+        let mut events = Vec::from_iter(jitter.iter().map(|percent| pace * percent / 100));
+        match self {
+            History::Filtered => return (180 * pace, events),
+            History::Outage => {}
+            History::Burst => {
+                events[11] /= 30;
+                events[12..].fill(0);
+            }
+        }
+        events[..10].fill(0);
+        (0, events)
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_series_that_appears_increases_by_its_recent_events(
+        history in prop::sample::select(&[History::Filtered, History::Outage, History::Burst]),
+        pace in (1_u32..8, 1_i64..10).prop_map(|(power, digit)| digit * 10_i64.pow(power)),
+        jitter in prop::collection::vec(50_i64..200, 21),
+    ) {
+        let (earlier, events) = history.events(pace, &jitter);
+        let total = |minute: i64| earlier + events[..=minute as usize].iter().sum::<i64>();
+        let mut world = service();
+        add_goroutines(&mut world, 0..=20);
+        add_payments(&mut world, "failed", exports(STARTED, 10..=20, total));
+
+        let Answer { value, warns } = ask(&world, FAILURES, 780.0);
+        let truth = (total(13) - total(8)) as f64;
+        let is_old = matches!(history, History::Filtered);
+        // The events before the first point of an old total are unknown.
+        let least = if is_old { (total(13) - total(10)) as f64 } else { 0.99 * truth };
+        prop_assert!(value.is_some_and(|value| (least..=2.0 * truth).contains(&value)), "{value:?} for {truth}");
+        prop_assert_eq!(warns, is_old);
     }
 }
 
