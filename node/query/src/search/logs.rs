@@ -31,7 +31,9 @@ pub(super) fn query(
     };
     let stages = conditions.iter().enumerate().filter(|(index, _)| Some(*index) != in_selector);
     // A row has only its first error, so one from the base would hide that of a comparison, or be mistaken for it.
-    let uses_any = |terms: &Condition<'_>| extends_logql && may_be_array(&terms[0]);
+    let may_parse_json =
+        base.contains("json") || conditions.iter().any(|terms| parser(&terms[0]) == Some("json"));
+    let uses_any = |terms: &Condition<'_>| extends_logql && may_be_array(&terms[0], may_parse_json);
     let compares =
         conditions.iter().any(|terms| matches!(terms[0].test, Test::Compare(..)) && !uses_any(terms));
     let reset = (compares && base.contains('|')).then(|| DROP_ERRORS.to_owned());
@@ -80,18 +82,25 @@ fn selector(terms: &Condition<'_>) -> Option<String> {
     })
 }
 
-/// Returns whether a term tests the value of a label that an array attribute can supply.
-fn may_be_array(term: &Term<'_>) -> bool {
-    matches!(term.test, Test::Equals(_) | Test::Wildcard(_) | Test::Compare(..))
+/// Returns whether a term tests the value of a label that an array can supply. An array in a JSON line is a label only
+/// for `any()`, so even its existence needs that filter.
+fn may_be_array(term: &Term<'_>, may_parse_json: bool) -> bool {
+    (matches!(term.test, Test::Equals(_) | Test::Wildcard(_) | Test::Compare(..))
+        || may_parse_json && matches!(term.test, Test::Exists))
         && parser(term).is_none()
         && ![SERVICE_NAME, LEVEL, "trace_id", "span_id"].contains(&&*label(term.key))
 }
 
 fn any_stage(terms: &Condition<'_>) -> String {
-    let mut filters = terms
-        .iter()
-        .map(|term| format!("{}any({})", if term.is_negated { "!" } else { "" }, filter(term, false)));
-    format!("| {}", filters.join(" or "))
+    format!("| {}", terms.iter().map(any_filter).join(" or "))
+}
+
+fn any_filter(term: &Term<'_>) -> String {
+    let test = match term.test {
+        Test::Exists => format!("{}=~\"(?s).+\"", label(term.key)),
+        _ => filter(term, false),
+    };
+    format!("{}any({test})", if term.is_negated { "!" } else { "" })
 }
 
 fn stage(terms: &Condition<'_>) -> String {

@@ -170,7 +170,7 @@ impl fmt::Display for BatchPlan<'_> {
                     columns = filter.labels();
                     "filter"
                 }
-                CompiledStage::Parser(Parser::Json(_)) => "json",
+                CompiledStage::Parser(Parser::Json { .. }) => "json",
                 CompiledStage::Parser(Parser::Logfmt { .. }) => "logfmt",
                 CompiledStage::Parser(Parser::Unpack) => "unpack",
                 CompiledStage::Parser(Parser::Decolorize(_)) => "decolorize",

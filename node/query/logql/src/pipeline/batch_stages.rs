@@ -216,7 +216,7 @@ impl<'a> Frame<'a, '_> {
             let rows = self.batch.subset(&is_open).logs(&projection)?;
             let label = self.label(&filter.name)?;
             for (index, row) in (0..passes.len()).filter(|index| is_open[*index]).zip(&rows) {
-                passes[index] |= filter.accepts_stored_element(&scalar_text(label.get(index)), row);
+                passes[index] |= filter.accepts_array(&scalar_text(label.get(index)), row);
             }
         }
         Ok(passes.into_iter().map(|passes| passes != filter.negative).collect())

@@ -65,7 +65,12 @@ impl CompiledFilter {
                     return Err(QueryError::bad("any() takes one matcher or comparison"));
                 };
                 let test = Box::new(CompiledFilter::new(test)?);
-                CompiledFilter::Element(ElementFilter { name: name.clone(), test, negative: *negative })
+                CompiledFilter::Element(ElementFilter {
+                    name: name.clone(),
+                    test,
+                    negative: *negative,
+                    follows_json: false,
+                })
             }
             LabelFilter::And(filters) => CompiledFilter::And(all(filters)?),
             LabelFilter::Or(filters) => CompiledFilter::Or(all(filters)?),
@@ -102,7 +107,7 @@ impl CompiledFilter {
             }
             CompiledFilter::Element(filter) => {
                 let label = labels.get(&filter.name).unwrap_or("");
-                (filter.accepts(label) || filter.accepts_stored_element(label, row)) != filter.negative
+                (filter.accepts(label) || filter.accepts_array(label, row)) != filter.negative
             }
             CompiledFilter::And(filters) => filters.iter().all(|filter| filter.matches(labels, row)),
             CompiledFilter::Or(filters) => filters.iter().any(|filter| filter.matches(labels, row)),

@@ -1,8 +1,11 @@
 //! The `json` and `unpack` stages: fields of a JSON line become labels. The first of equal keys wins.
 
+use std::collections::BTreeSet;
+
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
 
+use super::super::view::sanitized;
 use super::LabelSink;
 use super::json_scanner::{self, Scanner, text};
 
@@ -22,13 +25,18 @@ pub(super) enum Step {
 }
 
 /// Extracts `fields` from a JSON line into `labels`, or all fields if `fields` is empty. Fields that precede an error
-/// are kept.
-pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut impl LabelSink) {
+/// are kept. Among all fields, arrays are left out as in Loki, unless their label is in `arrays`.
+pub(super) fn extract(
+    line: &str,
+    fields: &[(String, Vec<Step>)],
+    arrays: &BTreeSet<String>,
+    labels: &mut impl LabelSink,
+) {
     let mut scanner = Scanner::new(line);
     let result = if !fields.is_empty() {
         if line.is_empty() { Ok(()) } else { select(scanner, fields, labels) }
     } else if scanner.enter(b'{') {
-        flatten(&mut scanner, &mut String::new(), labels)
+        flatten(&mut scanner, &mut String::new(), arrays, labels)
     } else {
         Err(NOT_AN_OBJECT)
     };
@@ -37,11 +45,11 @@ pub(super) fn extract(line: &str, fields: &[(String, Vec<Step>)], labels: &mut i
     }
 }
 
-/// Extracts all fields of the current object. Nested objects join their keys with underscores; arrays are left out, as
-/// in Loki.
+/// Extracts all fields of the current object. Nested objects join their keys with underscores.
 fn flatten(
     scanner: &mut Scanner<'_>,
     path: &mut String,
+    arrays: &BTreeSet<String>,
     labels: &mut impl LabelSink,
 ) -> json_scanner::Result<()> {
     let prefix_len = path.len();
@@ -55,9 +63,13 @@ fn flatten(
             scanner.value()?;
         } else if scanner.enter(b'{') {
             path.push_str(if prefix_len > 0 { "" } else { &key });
-            flatten(scanner, path, labels)?;
-        } else if let Some(value) = Some(scanner.value()?).filter(|value| !value.starts_with(['[', 'n'])) {
-            labels.extract(name, &text(value));
+            flatten(scanner, path, arrays, labels)?;
+        } else {
+            let value = scanner.value()?;
+            if !value.starts_with(['[', 'n']) || value.starts_with('[') && arrays.contains(&*sanitized(name))
+            {
+                labels.extract(name, &text(value));
+            }
         }
     }
     Ok(())
@@ -199,7 +211,7 @@ mod tests {
             let fields: Vec<_> =
                 fields.iter().map(|(label, at)| ((*label).to_owned(), path(at).expect("a path"))).collect();
             let mut labels = RowLabels::new(Arc::default(), BTreeMap::new());
-            extract(line, &fields, &mut labels);
+            extract(line, &fields, &BTreeSet::new(), &mut labels);
             labels.parsed.into_iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>()
         };
         let all = [
@@ -218,7 +230,7 @@ mod tests {
     fn excessive_nesting_sets_the_error_label() {
         let line = format!("{}1{}", "{\"a\":".repeat(10_000), "}".repeat(10_000));
         let mut labels = RowLabels::new(Arc::default(), BTreeMap::new());
-        extract(&line, &[], &mut labels);
+        extract(&line, &[], &BTreeSet::new(), &mut labels);
         assert!(labels.has_error());
     }
 

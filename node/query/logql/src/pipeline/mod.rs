@@ -138,7 +138,7 @@ impl Pipeline {
     }
 
     fn add(&mut self, stage: &Stage) -> Result<(), QueryError> {
-        self.stages.push(match stage {
+        let compiled = match stage {
             Stage::Contains { text, negative } => {
                 self.contains.push(CompiledContains::new(text, *negative)?);
                 return Ok(());
@@ -146,7 +146,8 @@ impl Pipeline {
             Stage::Line(filter) => CompiledStage::Line(CompiledLine::new(filter)?),
             Stage::Json { fields } => {
                 let paths = fields.iter().map(|(label, path)| Ok((label.clone(), json::path(path)?)));
-                CompiledStage::Parser(Parser::Json(paths.collect::<Result<_, QueryError>>()?))
+                let fields = paths.collect::<Result<_, QueryError>>()?;
+                CompiledStage::Parser(Parser::Json { fields, arrays: BTreeSet::new() })
             }
             Stage::Logfmt { strict, keep_empty, fields } => CompiledStage::Parser(Parser::Logfmt {
                 strict: *strict,
@@ -166,7 +167,11 @@ impl Pipeline {
                 }
                 CompiledStage::Parser(Parser::Regexp(regex))
             }
-            Stage::Filter(filter) => CompiledStage::Filter(CompiledFilter::new(filter)?),
+            Stage::Filter(filter) => {
+                let mut filter = CompiledFilter::new(filter)?;
+                self.extract_arrays_for(&mut filter);
+                CompiledStage::Filter(filter)
+            }
             Stage::LineFormat(template) => CompiledStage::LineFormat(Template::new(template)?),
             Stage::LabelFormat(assignments) => {
                 let compiled = assignments.iter().map(|(label, source)| {
@@ -180,8 +185,29 @@ impl Pipeline {
             }
             Stage::Drop(picks) => CompiledStage::Drop(compile_picks(picks)?),
             Stage::Keep(picks) => CompiledStage::Keep(compile_picks(picks)?),
-        });
+        };
+        self.stages.push(compiled);
         Ok(())
+    }
+
+    /// Makes the `json` stages so far supply their arrays to each `any()` in `filter`.
+    fn extract_arrays_for(&mut self, filter: &mut CompiledFilter) {
+        match filter {
+            CompiledFilter::Element(filter) => {
+                for stage in &mut self.stages {
+                    if let CompiledStage::Parser(Parser::Json { arrays, .. }) = stage {
+                        arrays.insert(filter.name.clone());
+                        filter.follows_json = true;
+                    }
+                }
+            }
+            CompiledFilter::And(parts) | CompiledFilter::Or(parts) => {
+                for part in parts {
+                    self.extract_arrays_for(part);
+                }
+            }
+            _ => {}
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The stages whose only input is the line: parsers and `decolorize`.
 
+use std::collections::BTreeSet;
+
 use oteld_query_foundation::regexp::Regex;
 
 use super::super::view::may_become;
@@ -7,7 +9,11 @@ use super::pattern::Pattern;
 use super::{ERROR, ERROR_DETAILS, LabelSink, json, logfmt};
 
 pub(super) enum Parser {
-    Json(Vec<(String, Vec<json::Step>)>),
+    Json {
+        fields: Vec<(String, Vec<json::Step>)>,
+        /// The labels that a later `any()` tests.
+        arrays: BTreeSet<String>,
+    },
     Logfmt {
         strict: bool,
         keep_empty: bool,
@@ -24,7 +30,7 @@ impl Parser {
     /// Extracts labels from `line`. Returns the new line if the stage changes it.
     pub(super) fn run(&self, line: &str, labels: &mut impl LabelSink) -> Option<String> {
         match self {
-            Parser::Json(fields) => json::extract(line, fields, labels),
+            Parser::Json { fields, arrays } => json::extract(line, fields, arrays, labels),
             Parser::Logfmt { strict, keep_empty, fields } => {
                 logfmt::extract(line, *strict, *keep_empty, fields, labels)
             }
@@ -54,11 +60,14 @@ impl Parser {
     /// Returns false if the stage never sets `label`.
     pub(super) fn may_write(&self, label: &str) -> bool {
         if label == ERROR || label == ERROR_DETAILS {
-            return matches!(self, Parser::Json(_) | Parser::Unpack | Parser::Logfmt { strict: true, .. });
+            return matches!(
+                self,
+                Parser::Json { .. } | Parser::Unpack | Parser::Logfmt { strict: true, .. }
+            );
         }
         let supplies = |name: &str| may_become(name, label);
         match self {
-            Parser::Json(fields) => fields.is_empty() || fields.iter().any(|(name, _)| supplies(name)),
+            Parser::Json { fields, .. } => fields.is_empty() || fields.iter().any(|(name, _)| supplies(name)),
             Parser::Logfmt { fields, .. } => {
                 fields.is_empty() || fields.iter().any(|(name, _)| supplies(name))
             }

@@ -31,7 +31,7 @@ pub(super) struct StoredLabels {
 impl Parser {
     /// Returns whether [`Parser::run_on_fields`] can have a result.
     pub(super) fn reads_fields(&self) -> bool {
-        matches!(self, Parser::Json(_) | Parser::Logfmt { .. })
+        matches!(self, Parser::Json { .. } | Parser::Logfmt { .. })
     }
 
     /// Extracts the labels `names` from the bodies of one format, except those in which a label can come from a map that is
@@ -90,9 +90,9 @@ impl Parser {
         let is_named = |path: &str| path.starts_with('.') || names.iter().any(|name| may_become(path, name));
         Some(match (self, bodies.format()) {
             // It fails at the first byte.
-            (Parser::Json(_), BodyFormat::Logfmt) => Vec::new(),
-            (Parser::Json(fields), _) if fields.is_empty() => bodies.columns(is_named),
-            (Parser::Json(fields), _) => {
+            (Parser::Json { .. }, BodyFormat::Logfmt) => Vec::new(),
+            (Parser::Json { fields, .. }, _) if fields.is_empty() => bodies.columns(is_named),
+            (Parser::Json { fields, .. }, _) => {
                 let targets = Vec::from_iter(fields.iter().map(|(_, steps)| leading_keys(steps).join(".")));
                 bodies.columns(|path| targets.iter().any(|target| leads_to(path, target)))
             }
@@ -108,7 +108,10 @@ impl Parser {
 
     /// Removes the arrays that need no line from `columns`, and returns those that the parser reads.
     fn take_arrays(&self, columns: &mut Vec<AttributeColumn>) -> Vec<AttributeColumn> {
-        let Parser::Json(fields) = self else { return Vec::new() };
+        let Parser::Json { fields, arrays: tested } = self else { return Vec::new() };
+        if fields.is_empty() && !tested.is_empty() {
+            return Vec::new();
+        }
         // If several expressions set one label, the result depends on which of their values a row has.
         if BTreeSet::from_iter(fields.iter().map(|(label, _)| label)).len() < fields.len() {
             return Vec::new();

@@ -252,7 +252,10 @@ impl Line {
             || trace().map(|id| (Arc::<str>::from("trace_id"), AnyValue::from(spell(random, id))));
         let mut fields = Attributes::default();
         let body = if random.in_range(0..3) == 0 {
-            fields.0.push((pick(random, KEYS).into(), random_scalar(random)));
+            let nested = AnyValue::Array(vec![random_scalar(random)]);
+            let array = AnyValue::Array(vec![random_scalar(random), nested]);
+            let value = pick(random, &[random_scalar(random), array]);
+            fields.0.push((pick(random, KEYS).into(), value));
             fields.0.extend(trace_field());
             AnyValue::from(value_text(&AnyValue::KeyValues(fields.clone())).into_owned())
         } else {
