@@ -95,9 +95,7 @@ async fn status_tracks_degradation_outage_and_recovery() {
     let read_back = cluster.storage[0].output();
     assert!(read_back.contains("segments loaded and WAL replayed"), "{read_back}");
     drop(cluster);
-    if let Some(output) = cluster_status(&endpoint) {
-        assert_eq!(output.status.code(), Some(2), "nobody answers");
-    }
+    assert_eq!(cluster_status(&endpoint).status.code(), Some(2), "nobody answers");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
