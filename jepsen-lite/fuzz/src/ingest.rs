@@ -45,7 +45,7 @@ pub fn json(data: &[u8]) {
 pub fn remote_write(data: &[u8]) {
     for version in [RemoteWriteVersion::V1, RemoteWriteVersion::V2] {
         let ha_replica_labels = ["replica".to_owned()].into();
-        let options = RemoteWriteOptions { version, ha_replica_labels };
+        let options = RemoteWriteOptions { version, ha_replica_labels, metadata_flag: None };
         round_trip(|context, ticket| decode_remote_write(context, &options, data, ticket));
     }
 }

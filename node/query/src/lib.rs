@@ -67,5 +67,5 @@ pub use oteld_query_foundation::{
     versions,
 };
 pub use oteld_traceql as traceql;
-pub use restriction::Restriction;
+pub use restriction::{RULE_RESULT_KEY, Restriction};
 pub use tenant_label::LabeledScan;

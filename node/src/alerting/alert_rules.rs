@@ -11,7 +11,7 @@ use oteld_api::slos::SaveSlo;
 use serde_json::{Value, json};
 
 use super::ruler::TENANT_LABEL;
-use crate::edit::Item;
+use crate::edit::{Item, version_of};
 use crate::gatherer::{AdminError, Gatherer};
 
 /// The limits of a tenant do not apply to rules, so users can add none that runs more often. The metadata limits their number.
@@ -29,6 +29,8 @@ struct UserFile {
     content: Value,
     language: QueryLanguage,
     may_replace: bool,
+    /// The version that the user has edited.
+    version: Option<String>,
 }
 
 pub(super) async fn save(
@@ -36,7 +38,7 @@ pub(super) async fn save(
     Item { tenant, name }: Item,
     request: Result<Json<AlertRule>, JsonRejection>,
 ) -> Result<StatusCode, AdminError> {
-    let AlertRule { language, expr, r#for, range, labels, annotations, replace } = request?.0;
+    let AlertRule { language, expr, r#for, range, labels, annotations, replace, version } = request?.0;
     check_labels(&labels)?;
     let rule = json!({
         "alert": name, "expr": expr, "for": r#for, "range": range, "labels": labels, "annotations": annotations,
@@ -48,6 +50,7 @@ pub(super) async fn save(
         content: json!({ "groups": [{ "name": name, "interval": INTERVAL, "limit": ALERTS_MAX, "rules": [rule] }] }),
         language,
         may_replace: replace,
+        version,
     };
     save_file(&gatherer, file).await
 }
@@ -57,7 +60,7 @@ pub(super) async fn save_slo(
     Item { tenant, name }: Item,
     request: Result<Json<SaveSlo>, JsonRejection>,
 ) -> Result<StatusCode, AdminError> {
-    let SaveSlo { slo, replace } = request?.0;
+    let SaveSlo { slo, replace, version } = request?.0;
     check_labels(&slo.labels)?;
     if slo.name != name {
         return Err(AdminError::Invalid("the name of the SLO differs from that in the path".to_owned()));
@@ -69,6 +72,7 @@ pub(super) async fn save_slo(
         content: json!({ "slos": [slo] }),
         language: QueryLanguage::PromQl,
         may_replace: replace,
+        version,
     };
     save_file(&gatherer, file).await
 }
@@ -99,7 +103,7 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), AdminError> {
 }
 
 async fn save_file(gatherer: &Gatherer, file: UserFile) -> Result<StatusCode, AdminError> {
-    let UserFile { tenant, name, subject, content, language, may_replace } = file;
+    let UserFile { tenant, name, subject, content, language, may_replace, version } = file;
     // JSON is valid YAML.
     let text = content.to_string();
     if text.len() > RULE_BYTES_MAX {
@@ -107,8 +111,13 @@ async fn save_file(gatherer: &Gatherer, file: UserFile) -> Result<StatusCode, Ad
     }
 
     let state = gatherer.latest_state().await?;
-    let exists = state.rule_files.contains_key(&(tenant.clone(), name.clone()));
-    if exists && !may_replace {
+    let stored = state.rule_files.get(&(tenant.clone(), name.clone()));
+    if version.is_some() && stored.map(version_of) != version {
+        return Err(AdminError::Conflict(format!(
+            "{subject} was changed or deleted meanwhile; load it again"
+        )));
+    }
+    if stored.is_some() && version.is_none() && !may_replace {
         return Err(AdminError::Conflict(format!("{subject} already exists; choose another name")));
     }
     let load = [(name.clone(), text)].into();

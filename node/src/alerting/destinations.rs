@@ -94,6 +94,7 @@ pub(super) async fn save(
     let id = previous.map_or_else(|| alerting.ruler.random_id(), |previous| previous.id);
     let route = Route::new(Destination { id, since_ms, channel, options }).map_err(invalid)?;
     alerting.replace(&state, key, Some(encode(&route.destination))).await?;
+    alerting.gatherer.sync.spread().await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -104,6 +105,7 @@ pub(super) async fn delete(State(alerting): State<Alerting>, names: Names) -> Re
         return Err(not_found(&key));
     }
     alerting.replace(&state, key, None).await?;
+    alerting.gatherer.sync.spread().await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

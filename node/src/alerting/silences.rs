@@ -56,6 +56,8 @@ pub(super) async fn create(
     let created = status(&id, &silence, &selector, &active_labels(&alerting, &tenant), now_ms);
     let key = AlertingKey { tenant, kind: AlertingKind::Silence, name: id };
     alerting.replace(&state, key, Some(encode(&silence))).await?;
+    // After an error, the caller would create a second silence. A front that lacks this one only keeps notifying.
+    _ = alerting.gatherer.sync.spread().await;
     Ok(Json(created))
 }
 
@@ -73,6 +75,7 @@ pub(super) async fn end(
     silence.end_ms = silence.end_ms.min(alerting.ruler.now_ms());
     silence.start_ms = silence.start_ms.min(silence.end_ms);
     alerting.replace(&state, key, Some(encode(&silence))).await?;
+    alerting.gatherer.sync.spread().await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -28,6 +28,7 @@ pub(super) async fn list(
         slos.push(SloStatus {
             slo: slo.clone(),
             file: id.file.clone(),
+            version: catalog.version(id),
             period_seconds: (objective.period_ms / 1000) as u64,
             firing,
             error: state.rules.values().find_map(RuleState::failure).map(str::to_owned),

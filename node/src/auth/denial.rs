@@ -88,7 +88,7 @@ impl fmt::Display for Denial {
             Denial::Jwt(reason) => return write!(f, "invalid JWT: {reason}"),
             Denial::UnknownKey => "invalid JWT: the issuer does not publish its signing key",
             Denial::KeysUnavailable => "cannot verify the JWT yet: the issuer's signing keys are unavailable; retry",
-            Denial::StaleMetadata(reason) => return write!(f, "unavailable: {reason}"),
+            Denial::StaleMetadata(reason) => return write!(f, "unavailable: {reason}, or use the admin token file"),
             Denial::Scope(scope) => return write!(f, "permission denied: this request needs the {scope} scope"),
             Denial::NoTenant => "permission denied: the JWT has no valid tenant in the claim that `oidc.tenant_claim` names",
             Denial::AmbiguousTenant => "the credentials have several tenants: select one with X-Scope-OrgID",

@@ -116,20 +116,6 @@ impl Authenticator {
         self.verify(view, secret)
     }
 
-    /// Verifies a token again, once the node is known to have all revocations.
-    async fn check_revocation(
-        &self,
-        view: &ClusterView,
-        secret: Option<&Secret>,
-        scope: Option<Scope>,
-    ) -> Result<(), Denial> {
-        match view.lease().confirm(PENDING_TIMEOUT).await {
-            // Monitoring is needed most when the cluster has no majority.
-            Err(unconfirmed) if scope != Some(Scope::Monitor) => Err(Denial::StaleMetadata(unconfirmed)),
-            _ => self.verify(view, secret).map(drop),
-        }
-    }
-
     fn verify(&self, view: &ClusterView, secret: Option<&Secret>) -> Result<Principal, Denial> {
         if !self.is_enabled {
             return Ok(Principal::of_all_tenants("anonymous", &[Scope::Admin]));

@@ -14,7 +14,7 @@ use tower_http::cors::CorsLayer;
 
 use super::audit::AuditRecord;
 use super::hosts::ForeignHost;
-use super::{Authenticator, Denial, credentials, origin};
+use super::{Authenticator, Denial, PENDING_TIMEOUT, credentials, origin};
 use crate::cluster_view::ClusterView;
 use crate::tenancy::{RequestContext, TenantView, parse_tenant, requested_tenants};
 
@@ -32,6 +32,8 @@ struct Guard {
     view: ClusterView,
     /// `None` accepts a caller with any scope.
     scope: Option<Scope>,
+    /// Whether a token may pass although the node cannot know whether it was revoked.
+    admits_unconfirmed: bool,
 }
 
 impl Routes {
@@ -49,7 +51,20 @@ impl Routes {
     /// path parameter `{tenant}` or else for `X-Scope-OrgID`.
     #[must_use]
     pub fn allow(self, scope: Scope, routes: Router) -> Self {
-        let routes = routes.route_layer(from_fn_with_state(self.guard(Some(scope)), check));
+        let guard = self.guard(Some(scope));
+        self.guarded(guard, routes)
+    }
+
+    /// Same as [`Routes::allow`], but keeps serving tokens while the node is cut off from every majority. Such a request has
+    /// the extension [`Unconfirmed`](crate::lease::Unconfirmed), and its response must reveal nothing about tenants.
+    #[must_use]
+    pub fn allow_unconfirmed(self, scope: Scope, routes: Router) -> Self {
+        let guard = Guard { admits_unconfirmed: true, ..self.guard(Some(scope)) };
+        self.guarded(guard, routes)
+    }
+
+    fn guarded(self, guard: Guard, routes: Router) -> Self {
+        let routes = routes.route_layer(from_fn_with_state(Arc::new(guard), check));
         Routes { router: self.router.merge(routes), ..self }
     }
 
@@ -61,12 +76,12 @@ impl Routes {
 
     /// Returns the router. `not_found` handles the other paths, for callers that have any scope.
     pub fn finish<T: 'static>(self, not_found: impl Handler<T, ()>) -> Router {
-        let not_found = not_found.layer(from_fn_with_state(self.guard(None), check));
+        let not_found = not_found.layer(from_fn_with_state(Arc::new(self.guard(None)), check));
         self.router.fallback(not_found)
     }
 
-    fn guard(&self, scope: Option<Scope>) -> Arc<Guard> {
-        Arc::new(Guard { auth: self.auth.clone(), view: self.view.clone(), scope })
+    fn guard(&self, scope: Option<Scope>) -> Guard {
+        Guard { auth: self.auth.clone(), view: self.view.clone(), scope, admits_unconfirmed: false }
     }
 }
 
@@ -98,7 +113,7 @@ async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) ->
 impl Guard {
     /// Checks a request, and adds its context. Sets `name` once the caller is known, even if the request is then denied.
     async fn authorize(self: &Arc<Self>, head: &mut Parts, name: &mut String) -> Result<(), Denial> {
-        let Guard { auth, view, scope } = &**self;
+        let Guard { auth, view, scope, admits_unconfirmed } = &**self;
         if scope.is_some_and(|scope| !scope.is_per_tenant() || scope == Scope::Edit)
             && origin::is_cross_origin(&head.headers, &head.uri)
         {
@@ -113,7 +128,13 @@ impl Guard {
         *name = std::mem::take(&mut principal.name);
         let is_revocable = principal.is_revocable;
         if is_revocable {
-            auth.check_revocation(view, secret.as_ref(), *scope).await?;
+            match view.lease().confirm(PENDING_TIMEOUT).await {
+                Ok(()) => {}
+                Err(unconfirmed) if *admits_unconfirmed => _ = head.extensions.insert(unconfirmed),
+                Err(unconfirmed) => return Err(Denial::StaleMetadata(unconfirmed)),
+            }
+            // The confirmation may have brought a revocation.
+            auth.verify(view, secret.as_ref())?;
         }
         match *scope {
             Some(scope) if principal.has(scope) => {}

@@ -8,6 +8,7 @@ use axum::extract::{FromRequestParts, Path};
 use axum::routing::{get, put};
 use http::request::Parts;
 use oteld_api::saved::{SAVED_ITEM_PATH, SAVED_PATH};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::saved::save_if_absent;
 use crate::gatherer::{AdminError, Gatherer};
@@ -30,6 +31,11 @@ pub(crate) fn tenant_of(context: &RequestContext) -> Result<String, AdminError> 
         .tenant()
         .map(|tenant| tenant.0.to_string())
         .map_err(|error| AdminError::Invalid(error.to_string()))
+}
+
+/// Returns the version of an item's stored content, by which a change detects that another one came first.
+pub(crate) fn version_of(content: impl AsRef<[u8]>) -> String {
+    format!("{:016x}", xxh3_64(content.as_ref()))
 }
 
 pub(crate) fn check_name(name: &str) -> Result<(), AdminError> {

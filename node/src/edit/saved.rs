@@ -10,9 +10,8 @@ use oteld_api::saved::{DeleteParameters, Document, SaveItem, SavedItem, SavedIte
 use oteld_cluster::command::{Command, Rejected};
 use oteld_cluster::handle::ProposeError;
 use tokio::time::timeout;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::Item;
+use super::{Item, version_of};
 use crate::gatherer::{AdminError, Gatherer};
 use crate::tenancy::RequestContext;
 
@@ -23,12 +22,14 @@ pub(super) async fn list(
     State(gatherer): State<Gatherer>,
     Extension(context): Extension<RequestContext>,
 ) -> Result<Json<SavedItems>, AdminError> {
-    // Boards have queries but no telemetry, so a restricted caller may use them.
     let view = context.view().map_err(|error| AdminError::Invalid(error.to_string()))?;
+    if view.is_restricted() {
+        return Ok(none(
+            "a selector hides the saved views and boards, because their queries can quote any row",
+        ));
+    }
     if view.has_several() {
-        let warnings =
-            vec!["each tenant has its own views and boards: select one tenant to see them".to_owned()];
-        return Ok(Json(SavedItems { items: Vec::new(), warnings }));
+        return Ok(none("each tenant has its own views and boards: select one tenant to see them"));
     }
     let tenant = view.to_string();
     let (state, mut warnings) = match timeout(LATEST_TIMEOUT, gatherer.latest_state()).await {
@@ -41,11 +42,17 @@ pub(super) async fn list(
     let mut items = Vec::new();
     for (name, json) in state.saved_items_of(&tenant) {
         match serde_json::from_str(json) {
-            Ok(document) => items.push(SavedItem { name: name.to_owned(), version: version(json), document }),
+            Ok(document) => {
+                items.push(SavedItem { name: name.to_owned(), version: version_of(json), document })
+            }
             Err(error) => warnings.push(format!("cannot read {name:?}: {error}")),
         }
     }
     Ok(Json(SavedItems { items, warnings }))
+}
+
+fn none(reason: &str) -> Json<SavedItems> {
+    Json(SavedItems { items: Vec::new(), warnings: vec![reason.to_owned()] })
 }
 
 pub(super) async fn save(
@@ -55,7 +62,7 @@ pub(super) async fn save(
 ) -> Result<Json<SavedItem>, AdminError> {
     let SaveItem { version: expected, document } = request?.0;
     let json = document.encode().map_err(|error| AdminError::Invalid(error.to_string()))?;
-    let saved = SavedItem { name: item.name.clone(), version: version(&json), document };
+    let saved = SavedItem { name: item.name.clone(), version: version_of(&json), document };
     replace(&gatherer, item, expected, Some(json)).await?;
     Ok(Json(saved))
 }
@@ -100,7 +107,7 @@ async fn replace(
     } else {
         format!("{name:?} was changed or deleted meanwhile; load it again")
     });
-    if expect.as_deref().map(version) != expected {
+    if expect.as_deref().map(version_of) != expected {
         return Err(conflict);
     }
     match gatherer.meta.propose(Command::SetSavedItem { tenant, name, expect, to }).await {
@@ -110,8 +117,4 @@ async fn replace(
         }
         outcome => Ok(outcome.map(drop)?),
     }
-}
-
-fn version(json: &str) -> String {
-    format!("{:016x}", xxh3_64(json.as_bytes()))
 }

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use axum::{Extension, Router};
 use oteld_api::data::Traffic;
 use oteld_columnar::model::Shard;
 use oteld_env::Env;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::config::{Config, Role};
 use crate::derived::statistics::StatisticsCounters;
+use crate::lease::Unconfirmed;
 use crate::peers::own_status::{OwnStatus, OwnStatusSource};
 use crate::server::cluster_metrics::ClusterMetrics;
 use crate::server::connections::Connections;
@@ -108,8 +109,12 @@ impl NodeMetrics {
     /// Returns the metric source for `/metrics` and the exporter. The exporter outlives in-process node
     /// restarts, so the source uses a weak reference to avoid keeping a stopped node alive.
     pub(super) fn source(&self) -> MetricSource {
+        self.source_of(Inner::metrics)
+    }
+
+    fn source_of(&self, read: fn(&Inner) -> Vec<Metric>) -> MetricSource {
         let inner = Arc::downgrade(&self.0);
-        MetricSource::new(move || inner.upgrade().map(|inner| inner.metrics()).unwrap_or_default())
+        MetricSource::new(move || inner.upgrade().map(|inner| read(&inner)).unwrap_or_default())
     }
 
     /// The node's own status, for the admin API.
@@ -123,25 +128,39 @@ impl NodeMetrics {
         self.0.traffic()
     }
 
-    /// The route `/metrics`, in the OpenMetrics text format.
+    /// The route `/metrics`, in the OpenMetrics text format. A token that may have been revoked gets none about tenants.
     pub(super) fn router(&self) -> Router {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(self.source()));
-        registry.register_collector(Box::new(StageCollector(self.0.env.stages.clone())));
-        let registry = Arc::new(registry);
+        let all = self.registry(self.source());
+        let without_tenants = self.registry(self.source_of(Inner::metrics_without_tenants));
         let content_type = [(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];
-        let show = move || async move { (content_type, to_text(&registry)) };
+        let show = move |unconfirmed: Option<Extension<Unconfirmed>>| async move {
+            (content_type, to_text(if unconfirmed.is_some() { &without_tenants } else { &all }))
+        };
         Router::new().route("/metrics", get(show))
+    }
+
+    fn registry(&self, source: MetricSource) -> Arc<Registry> {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(source));
+        registry.register_collector(Box::new(StageCollector(self.0.env.stages.clone())));
+        Arc::new(registry)
     }
 }
 
 impl Inner {
     fn metrics(&self) -> Vec<Metric> {
+        let mut metrics = self.metrics_without_tenants();
+        if let Some(front) = &self.front {
+            tenant_metrics::append(&front.receive.tenants, &mut metrics);
+        }
+        metrics
+    }
+
+    fn metrics_without_tenants(&self) -> Vec<Metric> {
         let mut metrics = Vec::from_iter(process_usage().into_iter().flat_map(process_metrics));
         if let Some(front) = &self.front {
             front_metrics(front, &mut metrics);
             front.ruler.append_metrics(&mut metrics);
-            tenant_metrics::append(&front.receive.tenants, &mut metrics);
         }
         self.security.append_metrics(&mut metrics);
         if let Some(store) = &self.store {

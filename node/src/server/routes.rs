@@ -66,7 +66,8 @@ impl Node {
             )
             .public(console::router().route("/", post(not_found::query_fallback)))
             .public(sign_in::router(self.security.auth.clone(), view.clone()))
-            .allow(Scope::Monitor, self.metrics.router());
+            // Metrics are needed most when the cluster has no majority.
+            .allow_unconfirmed(Scope::Monitor, self.metrics.router());
         let profiles = profiles::router(&self.env, &self.config.node.data_dir);
         let with_admin = |routes| admin_routes(routes, front, &gatherer).allow(Scope::Admin, profiles);
         let mut queries = if listen.admin.is_empty() {

@@ -59,6 +59,43 @@ async fn boards_are_shared_by_fronts_and_concurrent_changes_conflict() {
     assert!(listing["warnings"][0].as_str().unwrap().contains("may be outdated"));
 }
 
+/// Waits until a front lists a version other than `previous`.
+async fn next_version(front: &Front, path: &str, pointer: &str, previous: &Value) -> Value {
+    until("a new version is listed", async || {
+        let listing = front.ask(path, &[]).await?;
+        let version = listing.pointer(pointer).filter(|version| *version != previous);
+        version.cloned().ok_or_else(|| listing.to_string().into())
+    })
+    .await
+}
+
+fn alert(number: u32, version: &Value) -> Value {
+    json!({ "language": "promql", "expr": format!("up > {number}"), "version": version })
+}
+
+fn slo(number: u32, version: &Value) -> Value {
+    json!({ "slo": { "name": "Up", "service": format!("shop-{number}"), "objective": 99 }, "version": version })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_edit_of_one_version_of_an_alert_or_slo_conflicts() {
+    let cluster = Cluster::start().await;
+    let fronts = [1, 2].map(|number| cluster.front(number));
+    for (path, body, listing, pointer) in [
+        ("alert-rules/Up", alert as fn(u32, &Value) -> Value, "/api/v1/rules", "/data/groups/0/version"),
+        ("slos/Up", slo, "/api/v1/slos", "/slos/0/version"),
+    ] {
+        let mut version = Value::Null;
+        for round in 0..3 {
+            assert_eq!(call(fronts[0], Method::PUT, path, body(2 * round, &version)).await.0, 204);
+            assert_eq!(call(fronts[1], Method::PUT, path, body(2 * round + 1, &version)).await.0, 409);
+            version = next_version(fronts[0], listing, pointer, &version).await;
+        }
+        assert_eq!(call(fronts[0], Method::DELETE, path, Value::Null).await.0, 204);
+        assert_eq!(call(fronts[1], Method::PUT, path, body(99, &version)).await.0, 409);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn traceql_rules_fire_and_pruning_keeps_the_alerts_of_users() {
     let dir = TempDir::new().unwrap();

@@ -373,6 +373,7 @@ async fn negative_selector_hides_the_results_of_rules() {
         { "alert": "Unlabeled", "expr": expr },
         { "alert": "Routed", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
         { "record": "lines", "expr": expr },
+        { "record": "routed_lines", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
         { "record": "owner:lines:2h", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
     ]);
     let file = json!({ "groups": [{ "name": "all", "interval": "1s", "rules": rules }] }).to_string();
@@ -380,12 +381,34 @@ async fn negative_selector_hides_the_results_of_rules() {
     responds(server.request(Method::POST, "/api/v1/admin/rules", ADMIN_TOKEN).json(&load), "200 OK").await;
 
     let token = server.create_token(&SELECTORS[..1]).await;
-    for query in ["ALERTS{alertname='Unlabeled'}", "ALERTS{alertname='Routed'}", "lines", "owner:lines:2h"] {
+    let with_unlabeled = server.create_token(&SELECTORS).await;
+    let alerts = ["ALERTS{alertname='Unlabeled'}", "ALERTS{alertname='Routed'}"];
+    for query in alerts.into_iter().chain(["lines", "routed_lines", "owner:lines:2h"]) {
         let path = format!("/api/v1/query?query={query}");
         responds(server.request(Method::GET, &path, ADMIN_TOKEN), "bank-team").await;
-        let restricted = answer(server.request(Method::GET, &path, &token)).await;
-        assert!(restricted.contains(r#""result":[]"#), "{query}: {restricted}");
+        for token in [&token, &with_unlabeled] {
+            let restricted = answer(server.request(Method::GET, &path, token)).await;
+            assert!(restricted.contains(r#""result":[]"#), "{query}: {restricted}");
+        }
+        server.node.store().unwrap().flush().await.unwrap();
     }
+    let named = server.create_token(&[r#"{k8s_namespace_name="monitoring"}"#]).await;
+    responds(server.request(Method::GET, "/api/v1/query?query=routed_lines", &named), "bank-team").await;
+    server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restricted_view_has_no_saved_queries() {
+    let server = Server::start(now(), false).await;
+    let query = r#"load{route="bank-team"}"#;
+    let panel = json!({ "title": "Load", "language": "promql", "query": query, "display": "lines" });
+    let board = json!({ "document": { "kind": "board", "panels": [panel] } });
+    responds(server.request(Method::PUT, "/api/v1/saved/Load", ADMIN_TOKEN).json(&board), "200 OK").await;
+    responds(server.request(Method::GET, "/api/v1/saved", ADMIN_TOKEN), HIDDEN).await;
+
+    let token = server.create_token(&SELECTORS).await;
+    let restricted = answer(server.request(Method::GET, "/api/v1/saved", &token)).await;
+    assert!(restricted.contains(r#""items":[]"#) && restricted.contains("selector"), "{restricted}");
     server.node.stop().await;
 }
 

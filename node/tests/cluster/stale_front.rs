@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use oteld::config::{Config, Role};
 use oteld::server::Node;
+use oteld_api::admin::CLUSTER_STATUS_PATH;
 use oteld_api::admin::access::{TENANTS_PATH, TOKENS_PATH};
 use oteld_env::net::Redirects;
 use oteld_env::{Env, Net};
-use reqwest::RequestBuilder;
+use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::copy_bidirectional;
@@ -149,14 +150,15 @@ fn node_config(base: &Config, name: &str, roles: &[Role], address: String) -> Co
 }
 
 fn get(node: &Node, path: &str, token: &str) -> RequestBuilder {
-    client().get(format!("http://{}{path}", node.addresses().query.unwrap())).bearer_auth(token)
+    request(node, Method::GET, path, token)
 }
 
 fn post(node: &Node, path: &str, body: &Value) -> RequestBuilder {
-    client()
-        .post(format!("http://{}{path}", node.addresses().query.unwrap()))
-        .bearer_auth(ADMIN_TOKEN)
-        .json(body)
+    request(node, Method::POST, path, ADMIN_TOKEN).json(body)
+}
+
+fn request(node: &Node, method: Method, path: &str, token: &str) -> RequestBuilder {
+    client().request(method, format!("http://{}{path}", node.addresses().query.unwrap())).bearer_auth(token)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,5 +228,51 @@ async fn front_that_starts_from_an_old_copy_obeys_later_changes() {
     responds(get(&cluster.front, LOGS, &after_start), "200 OK").await;
     cluster.revoke(&after_start).await;
     assert!(!answer(get(&cluster.front, LOGS, &after_start)).await.starts_with("200"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolated_front_shows_a_revoked_token_nothing_about_tenants() {
+    let cluster = Cluster::start().await;
+    let token = create_token(post(&cluster.meta, TOKENS_PATH, &json!({ "scopes": ["monitor"] }))).await;
+    responds(cluster.push("shop", now() - SECOND).header("x-scope-orgid", "bank"), "204").await;
+    responds(get(&cluster.front, "/metrics", &token), "bank").await;
+    cluster.meta_link.set_up(false);
+    cluster.store_link.set_up(false);
+    cluster.revoke(&token).await;
+
+    let metrics = answer(get(&cluster.front, "/metrics", &token)).await;
+    assert!(
+        metrics.contains("oteld_receive_") && !metrics.contains("tenant=") && !metrics.contains("bank"),
+        "{metrics}"
+    );
+    let refusal = answer(get(&cluster.front, CLUSTER_STATUS_PATH, &token)).await;
+    assert!(refusal.starts_with("503") && refusal.contains("admin token file"), "{refusal}");
+    responds(get(&cluster.front, "/metrics", ADMIN_TOKEN), "bank").await;
+    cluster.store_link.set_up(true);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn front_without_the_meta_group_knows_each_change_of_destinations_and_silences() {
+    const DESTINATION: &str = "/api/v1/admin/destinations/default/team";
+    let cluster = Cluster::start().await;
+    cluster.meta_link.set_up(false);
+    let listed = async |path| answer(get(&cluster.front, path, ADMIN_TOKEN)).await;
+
+    let webhook =
+        json!({ "channel": { "type": "webhook", "url": format!("http://{}", cluster.meta_link.address) } });
+    responds(request(&cluster.meta, Method::PUT, DESTINATION, ADMIN_TOKEN).json(&webhook), "204").await;
+    assert!(listed("/api/v1/destinations").await.contains("team"));
+    responds(request(&cluster.meta, Method::DELETE, DESTINATION, ADMIN_TOKEN), "204").await;
+    assert!(!listed("/api/v1/destinations").await.contains("team"));
+
+    let silence = json!({ "selector": "{alertname=\"Down\"}", "duration": "1h" });
+    let created: Value =
+        post(&cluster.meta, "/api/v1/silences", &silence).send().await.unwrap().json().await.unwrap();
+    assert!(listed("/api/v1/silences").await.contains("active"));
+    let path = format!("/api/v1/silences/{}", created["id"].as_str().unwrap());
+    responds(request(&cluster.meta, Method::DELETE, &path, ADMIN_TOKEN), "204").await;
+    assert!(listed("/api/v1/silences").await.contains("expired"));
     cluster.stop().await;
 }

@@ -64,6 +64,9 @@ pub struct AlertRule {
     /// Whether an existing rule of the same name may be replaced.
     #[serde(default)]
     pub replace: bool,
+    /// The `version` of the rule's group that was edited. If the rule has changed since, the request gets status 409.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 /// An atomic change of a tenant's rule files.
@@ -96,6 +99,9 @@ pub struct GroupStatus {
     pub last_evaluation: String,
     /// The front that evaluated the group last; empty before the first evaluation. Not part of Prometheus' API.
     pub evaluator: String,
+    /// Identifies the content of a rule from the console. Not part of Prometheus' API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -50,6 +50,9 @@ pub struct SaveSlo {
     /// Whether an existing SLO of the same name may be replaced.
     #[serde(default)]
     pub replace: bool,
+    /// The `version` of the SLO that was edited. If the SLO has changed since, the request gets status 409.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -62,6 +65,9 @@ pub struct SloStatus {
     pub slo: Slo,
     /// The rule file that defines it. `PUT` and `DELETE` change only those that start with `console/`.
     pub file: String,
+    /// Identifies the content of an SLO from the console.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     pub period_seconds: u64,
     /// The `severity` of each of its alerts that fires: `critical` for a fast burn, and `warning` for a slow one.
     pub firing: Vec<String>,

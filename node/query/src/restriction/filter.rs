@@ -12,7 +12,7 @@ use oteld_promql::{Labels, MatchOp, Matchers, MetadataEntry, parse_selector};
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{Limits, QueryError};
 
-use super::Restriction;
+use super::{RULE_RESULT_KEY, Restriction};
 
 /// Each leaf request compiles them again.
 const REGEXES_MAX: usize = 32;
@@ -36,10 +36,12 @@ enum Origin {
 }
 
 impl Origin {
-    /// Prometheus reserves colons for the names of recorded series, and a rule's results may also arrive from Prometheus.
+    /// The results of another server's rules have no mark, but Prometheus reserves colons for their names.
     fn of(series: &Series) -> Self {
         let name = &*series.metric.name;
-        let is_result = name.contains(':') || ["ALERTS", "ALERTS_FOR_STATE"].contains(&name);
+        let is_result = series.metric.metadata.get(RULE_RESULT_KEY).is_some()
+            || name.contains(':')
+            || ["ALERTS", "ALERTS_FOR_STATE"].contains(&name);
         if is_result { Origin::Rule } else { Origin::Sender }
     }
 }

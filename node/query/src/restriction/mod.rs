@@ -15,6 +15,9 @@ use self::filter::Filter;
 use self::scan::RestrictedScan;
 use crate::dispatch::{LeafCaches, LeafReply, LeafRequest, leaf};
 
+/// The key in the metadata of a metric that marks the result of a rule. It is stored, so it must never change.
+pub const RULE_RESULT_KEY: &str = "oteld.rule_result";
+
 /// The rows that a caller may read. The default permits all.
 ///
 /// It has one policy for each party that restricts the caller, such as its token and a proxy. A row must satisfy every

@@ -7,14 +7,14 @@ use oteld_api::rules::CONSOLE_FILE_PREFIX;
 use oteld_columnar::model::{RequestId, Tenant};
 use oteld_env::{Priority, hold_until_work_ends};
 use oteld_ingest::Occurrence;
-use oteld_ingest::decode::{DecodeContext, decode_remote_write};
+use oteld_ingest::decode::{DecodeContext, RemoteWriteOptions, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Data, Labels, Plan, QueryOutput, Sample};
 use oteld_query::text::value_text;
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution};
-use oteld_query::{QueryError, QueryErrorKind, Restriction};
+use oteld_query::{QueryError, QueryErrorKind, RULE_RESULT_KEY, Restriction};
 use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Language, Query, RuleKey, Vector};
 
 use super::catalog::GroupId;
@@ -203,7 +203,9 @@ impl GroupBackend {
                 redactor: None,
                 keeps_entity_refs: true,
             };
-            (decode_remote_write(context, &Default::default(), &message, &mut ticket), ticket)
+            let options =
+                RemoteWriteOptions { metadata_flag: Some(RULE_RESULT_KEY), ..RemoteWriteOptions::default() };
+            (decode_remote_write(context, &options, &message, &mut ticket), ticket)
         };
         let (decoded, _ticket) = self.blocking(decode).await;
         let decoded = decoded.map_err(|error| {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_cluster::state::{AlertingItems, AlertingKey, AlertingKind, ClusterState, RuleFiles};
+use oteld_api::rules::CONSOLE_FILE_PREFIX;
+use oteld_cluster::state::{AlertingItem, AlertingItems, AlertingKey, AlertingKind, ClusterState, RuleFiles};
 use oteld_query::promql::copies::{CopySelection, Holder};
 use oteld_rules::notification::{Policy, Route, Silence};
 use oteld_rules::{Erasure, Erasures, Group, anomaly_group};
@@ -11,6 +12,8 @@ use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::edit::version_of;
 
 /// Stands for the file of the groups that oteld adds by itself.
 const BUILT_IN_FILE: &str = "(built in)";
@@ -93,6 +96,19 @@ impl Catalog {
 
     pub(crate) fn policy(&self, tenant: &str) -> Arc<Policy> {
         self.policies.get(tenant).cloned().unwrap_or_default()
+    }
+
+    /// Returns the version of a group that users can edit.
+    pub(crate) fn version(&self, GroupId { tenant, file, .. }: &GroupId) -> Option<String> {
+        let content = self.rule_files.get(&(tenant.clone(), file.clone()))?;
+        file.starts_with(CONSOLE_FILE_PREFIX).then(|| version_of(content))
+    }
+
+    /// Returns the stored form of a destination.
+    pub(super) fn destination(&self, tenant: &str, name: &str) -> Option<&AlertingItem> {
+        let key =
+            AlertingKey { tenant: tenant.to_owned(), kind: AlertingKind::Destination, name: name.to_owned() };
+        self.alerting_items.get(&key)
     }
 
     pub(super) fn has_destinations(&self) -> bool {

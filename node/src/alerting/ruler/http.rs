@@ -130,6 +130,7 @@ fn group_statuses(ruler: &Ruler, tenant: &str, with_alerts: bool) -> Vec<GroupSt
             evaluation_time: seconds(snapshot.state.rules.values().map(|rule| rule.elapsed_ms).sum()),
             last_evaluation,
             evaluator: snapshot.evaluator.clone(),
+            version: catalog.version(id),
         }
     });
     statuses.collect()

@@ -43,12 +43,15 @@ pub struct RemoteWriteOptions {
     pub version: RemoteWriteVersion,
     /// The names of the labels that identify the replica of an HA pair. They are removed from the series.
     pub ha_replica_labels: Arc<[String]>,
+    /// A key to set in the metadata of every metric. It does not affect the ids of the series.
+    pub metadata_flag: Option<&'static str>,
 }
 
 impl RemoteWriteOptions {
     /// Hashes the options. The same bytes can decode to other rows under another fingerprint.
     pub fn fingerprint(&self) -> u64 {
-        let seed = xxh3_64_with_seed(&[self.version as u8], 0);
+        let flag = self.metadata_flag.map_or(0, |key| xxh3_64_with_seed(key.as_bytes(), 0));
+        let seed = xxh3_64_with_seed(&[self.version as u8], flag);
         self.ha_replica_labels.iter().fold(seed, |hash, label| xxh3_64_with_seed(label.as_bytes(), hash))
     }
 }

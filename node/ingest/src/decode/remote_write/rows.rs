@@ -43,7 +43,8 @@ struct TimeSeries<'m> {
 
 impl<'a, 'm> RowBuilder<'a, 'm> {
     pub(super) fn new(decoder: Decoder<'a>, options: &'a RemoteWriteOptions) -> Self {
-        let (rows, factory, current) = Default::default();
+        let (rows, current) = Default::default();
+        let factory = SeriesFactory::new(options.metadata_flag);
         RowBuilder { decoder, rows, options, factory, current }
     }
 

@@ -30,8 +30,8 @@ pub(super) struct SeriesParts<'l, 'm> {
 }
 
 /// Shares resources and metrics among the uncached series of a request.
-#[derive(Default)]
 pub(super) struct SeriesFactory<'m> {
+    metadata_flag: Option<&'static str>,
     /// By job and instance.
     targets: HashMap<(&'m str, &'m str), Origin>,
     metrics: HashMap<MetricKey<'m>, Arc<Metric>>,
@@ -44,6 +44,10 @@ enum MetricKey<'m> {
 }
 
 impl<'m> SeriesFactory<'m> {
+    pub(super) fn new(metadata_flag: Option<&'static str>) -> Self {
+        SeriesFactory { metadata_flag, targets: HashMap::new(), metrics: HashMap::new() }
+    }
+
     /// Looks up `parts`, unless the caller has `found` a result under another key.
     pub(super) fn resolve(
         &mut self,
@@ -98,7 +102,7 @@ impl<'m> SeriesFactory<'m> {
         let key = auxiliary.map_or(MetricKey::Ordinary(name, metadata), MetricKey::Auxiliary);
         let metric = match self.metrics.entry(key) {
             Entry::Occupied(entry) => entry.get().clone(),
-            Entry::Vacant(entry) => entry.insert(Arc::new(metric(decoder, key)?)).clone(),
+            Entry::Vacant(entry) => entry.insert(Arc::new(metric(decoder, key, self.metadata_flag)?)).clone(),
         };
         decoder.ticket.charge(size_of::<Series>() + 2 * ARC_BYTES)?;
         let id = ids.metric(&metric).id(&attributes);
@@ -116,7 +120,7 @@ fn without_repetitions<'l, 'm>(labels: &'l [Label<'m>]) -> Cow<'l, [Label<'m>]> 
     labels
 }
 
-fn metric(decoder: &mut Decoder<'_>, key: MetricKey<'_>) -> Result<Metric, DecodeError> {
+fn metric(decoder: &mut Decoder<'_>, key: MetricKey<'_>, flag: Option<&str>) -> Result<Metric, DecodeError> {
     let (name, metadata) = match key {
         MetricKey::Ordinary(name, metadata) => (name, metadata),
         MetricKey::Auxiliary(kind) => return Ok(kind.metric()),
@@ -125,6 +129,10 @@ fn metric(decoder: &mut Decoder<'_>, key: MetricKey<'_>) -> Result<Metric, Decod
     let mut metric = untyped_metric(name);
     if (metadata.type_name(), metadata.help, metadata.unit) != ("unknown", "", "") {
         metric.description = declare(decoder, &mut metric.metadata, metadata)?;
+    }
+    if let Some(key) = flag {
+        let attribute = (decoder.string(key)?, AnyValue::Bool(true));
+        decoder.push(&mut metric.metadata.0, attribute)?;
     }
     Ok(metric)
 }

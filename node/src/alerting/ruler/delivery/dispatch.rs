@@ -9,13 +9,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_env::Backoff;
 use oteld_rules::RuleKind;
-use oteld_rules::notification::{Message, Observer, Policy, RuleOutcome};
+use oteld_rules::notification::{Message, Observer, RuleOutcome};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::transport::DeliveryError;
-use crate::alerting::ruler::Ruler;
+use crate::alerting::ruler::{Catalog, Ruler};
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// A message waits this long for the file of the ledgers, so that its ids survive a crash. A broken disk must not stop it.
@@ -32,7 +32,7 @@ struct Recipient {
 /// The messages that one destination should get now.
 struct Due {
     recipient: Recipient,
-    policy: Arc<Policy>,
+    catalog: Arc<Catalog>,
     /// Sorted by the name of their alerts.
     messages: Vec<Message>,
 }
@@ -85,11 +85,11 @@ impl Ruler {
             let due;
             (due, observers) = self.env.tasks.blocking(move || (ruler.scan(&mut observers), observers)).await;
             lanes.retain(|recipient, lane| lane.is_busy || due.iter().any(|due| due.recipient == *recipient));
-            for Due { recipient, policy, messages } in due {
+            for Due { recipient, catalog, messages } in due {
                 if let Some(message) =
                     lanes.entry(recipient.clone()).or_insert_with(Lane::new).begin(messages)
                 {
-                    attempts.push(self.attempt(recipient, policy, message));
+                    attempts.push(self.attempt(recipient, catalog, message));
                 }
             }
 
@@ -143,7 +143,7 @@ impl Ruler {
                 let recipient = Recipient { tenant: tenant.clone(), destination: name.clone() };
                 due.extend((!messages.is_empty()).then(|| Due {
                     recipient,
-                    policy: policy.clone(),
+                    catalog: catalog.clone(),
                     messages,
                 }));
             }
@@ -155,15 +155,21 @@ impl Ruler {
     async fn attempt(
         self: &Arc<Self>,
         recipient: Recipient,
-        policy: Arc<Policy>,
+        catalog: Arc<Catalog>,
         message: Message,
     ) -> (Recipient, bool) {
         let Recipient { tenant, destination } = &recipient;
         let sequence = self.ledgers.borrow().sequence;
         _ = timeout(SAVE_TIMEOUT, self.saved_ledgers.subscribe().wait_for(|saved| *saved >= sequence)).await;
 
+        let policy = catalog.policy(tenant);
         let route = &policy.routes[destination];
         let notification = self.compose(tenant, destination, &route.destination, &message).await;
+        // Gathering the evidence can take seconds, in which the destination may have been removed or replaced.
+        let current = self.catalog_at(self.local.view.state().changed_at).await;
+        if current.destination(tenant, destination) != catalog.destination(tenant, destination) {
+            return (recipient, false);
+        }
         let outcome = self.transport.send(&route.destination.channel, &notification).await;
         let was_failing = self.ledgers.borrow().get(tenant).ledger.failure(message.destination).is_some();
         let is_delivered = matches!(outcome, Ok(()) | Err(DeliveryError::Partial(_)));

@@ -35,7 +35,7 @@ pub(super) enum Refusal {
 impl Front {
     pub(super) fn new(version: RemoteWriteVersion) -> Self {
         let ha_replica_labels = ["__replica__".to_owned()].into();
-        let options = RemoteWriteOptions { version, ha_replica_labels };
+        let options = RemoteWriteOptions { version, ha_replica_labels, metadata_flag: None };
         Front { options, redactor: None, cache: SeriesCache::new(1 << 20) }
     }
 
