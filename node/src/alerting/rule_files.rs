@@ -10,8 +10,9 @@ use bytes::Bytes;
 use oteld_api::admin::ChangeResponse;
 use oteld_api::rules::{CHANGE_RULES_PATH, CONSOLE_FILE_PREFIX, ChangeRules};
 use oteld_cluster::command::Command;
-use oteld_cluster::state::Feature;
-use oteld_rules::Language;
+use oteld_cluster::state::{ClusterState, Feature};
+use oteld_query::logql::parse::may_use_any;
+use oteld_rules::{Language, Rule};
 
 use crate::admin::access::check_tenant;
 use crate::gatherer::{AdminError, CHANGE_BYTES_MAX, Gatherer};
@@ -38,6 +39,7 @@ impl Gatherer {
         let may_federate = self.meta.state().supports(Feature::MultiTenantQueries);
         let mut files = self.env.tasks.blocking(move || compile(load, language, may_federate)).await?;
         let state = self.latest_state().await?;
+        check_features(&files, &state)?;
         let of_tenant = state.rule_files.iter().filter(|((owner, _), _)| *owner == tenant);
         let stored = BTreeMap::from_iter(of_tenant.map(|((_, name), content)| (name, content)));
         if let Some(name) = delete.iter().find(|name| !stored.contains_key(name)) {
@@ -85,6 +87,32 @@ impl Gatherer {
         self.commit_input(Command::SetRuleFiles { tenant, files }).await?;
         Ok(ChangeResponse { message: lines.join("\n") })
     }
+}
+
+/// Refuses the rules that the nodes of the previous release could not evaluate.
+fn check_features(files: &BTreeMap<String, Option<Bytes>>, state: &ClusterState) -> Result<(), AdminError> {
+    if state.supports(Feature::LogArrayElements) {
+        return Ok(());
+    }
+    let groups =
+        files.values().flatten().flat_map(|content| oteld_rules::decode(content).unwrap_or_default());
+    match groups.flat_map(|group| group.rules).find(may_test_log_arrays) {
+        Some(Rule { name, .. }) => Err(AdminError::Invalid(format!(
+            "rule {name:?}: version 0.2.0 lacks LogQL's `any()`; upgrade all nodes first"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn may_test_log_arrays(Rule { language, expression, .. }: &Rule) -> bool {
+    let logql = match language {
+        Language::PromQl => None,
+        Language::LogQl => Some(0),
+        Language::TraceQl => {
+            ["logs(", "exceptions("].into_iter().filter_map(|join| expression.find(join)).min()
+        }
+    };
+    logql.is_some_and(|start| may_use_any(&expression[start..]))
 }
 
 /// Two SLOs of the same name would record the same series.
@@ -140,4 +168,30 @@ fn compile(
         }
     }
     if errors.is_empty() { Ok(compiled) } else { Err(AdminError::Invalid(errors.join("\n"))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rule_with_any_of_logql_waits_for_the_upgrade() {
+        for (language, expr, is_new) in [
+            (Language::LogQl, r#"count_over_time({a="b"} | !any (tag="x") [5m])"#, true),
+            (Language::LogQl, r#"count_over_time({a="b"} |= "company(" | any="x" [5m])"#, false),
+            (Language::TraceQl, r#"{ trace:id in logs(`{a="b"} | any(tag="x")`) } | rate()"#, true),
+            (Language::TraceQl, r#"{ any(event:name = "retry") } | rate()"#, false),
+        ] {
+            let text = json!({ "groups": [{ "name": "g", "rules": [{ "alert": "A", "expr": expr }] }] });
+            let groups = oteld_rules::parse(&text.to_string(), Some(language)).unwrap().groups;
+            let files = [("a.yaml".to_owned(), Some(oteld_rules::encode(&groups).into()))].into();
+            let check = |feature_level| {
+                check_features(&files, &ClusterState { feature_level, ..ClusterState::default() })
+            };
+            assert_eq!(check(2).is_err(), is_new, "{expr}");
+            assert!(check(3).is_ok());
+        }
+    }
 }

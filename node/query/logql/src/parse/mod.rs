@@ -36,6 +36,15 @@ pub fn parse(text: &str, length_max: usize) -> Result<Query, QueryError> {
     Ok(query)
 }
 
+/// Returns false if a text certainly lacks the filter `any()`. It may be LogQL, or TraceQL that quotes LogQL.
+pub fn may_use_any(text: &str) -> bool {
+    let is_in_name = |character: char| character.is_alphanumeric() || character == '_';
+    let text = text.to_ascii_lowercase();
+    text.match_indices("any").any(|(at, word)| {
+        !text[..at].ends_with(is_in_name) && text[at + word.len()..].trim_start().starts_with('(')
+    })
+}
+
 /// Parses a bare stream selector. As in Loki's series API, `{}` is allowed and matches every stream.
 pub fn parse_selector(text: &str, length_max: usize) -> Result<Vec<Matcher>, QueryError> {
     let mut parser = Parser::new(text, length_max)?;
