@@ -396,6 +396,9 @@ fn query_parameters(
         (Language::TraceQl, _) => ("/tempo/api/search", "q"),
     };
     let mut parameters = vec![(name, query.to_owned())];
+    if matches!(language, Language::TraceQl) {
+        parameters.push(("name_rootless", "true".to_owned()));
+    }
     match when {
         QueryTime::Default => {}
         QueryTime::At(time) => parameters.push(("time", api_time(language, time))),

@@ -1,7 +1,9 @@
 //! Tests the MCP server on a cluster, by plain JSON-RPC. `.ci/clients` tests it with the official clients.
 
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
+use crate::ctl::single_node;
 use crate::harness::Cluster;
 use crate::send::{Front, now};
 use crate::senders::{SECOND, attributes, record, send, span};
@@ -225,4 +227,21 @@ async fn tools_answer_through_any_front_as_their_caller() {
     assert_eq!(logs().query(&[("extra_label", "a=b")]).send().await.unwrap().status(), 400);
     assert_eq!(logs().header("origin", "http://site.example").send().await.unwrap().status(), 403);
     assert_eq!(front.http.get(format!("{}/mcp", front.query)).send().await.unwrap().status(), 405);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trace_without_a_root_is_named_after_its_first_orphan() {
+    let dir = TempDir::new().unwrap();
+    let (_process, front) = single_node(&dir.path().join("data"), &[]).await;
+    let start = now() - 60 * SECOND;
+    let handler = span((1, 2, 1), "resize", start, json!({}));
+    let download = span((1, 3, 2), "download", start + 1000, json!({}));
+    send(&front, "traces", &[("service.name", "lambda")], json!([handler, download])).await;
+
+    let query = r#"{ name = "download" }"#;
+    let by_tool = text(call(&front, "search_traces", &json!({ "query": query }))).await;
+    assert!(by_tool.contains("lambda: resize"), "{by_tool}");
+    front.expect_ctl("query traceql {}", 0, &["lambda", "resize"]);
+    let as_in_tempo = front.ask("/tempo/api/search", &[("q", query)]).await.unwrap();
+    assert_eq!(as_in_tempo["traces"][0]["rootServiceName"], "<root span not yet received>");
 }

@@ -64,7 +64,12 @@ impl Tool for SearchTraces {
             ));
         }
         let requested = limit.requested.to_string();
-        let parameters = [("q", Some(&*query)), ("limit", Some(&*requested)), ("spss", Some("1"))];
+        let parameters = [
+            ("q", Some(&*query)),
+            ("limit", Some(&*requested)),
+            ("spss", Some("1")),
+            ("name_rootless", Some("true")),
+        ];
         let Found { traces } = call.get("/tempo/api/search", &parameters).await?;
         if traces.is_empty() {
             empty::explain(call, Signal::Traces, &query).await;

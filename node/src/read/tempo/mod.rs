@@ -183,11 +183,11 @@ async fn read<T: Send + 'static>(
 
 async fn search(TraceRequest { state, context, params }: TraceRequest) -> Result<Response, TempoError> {
     let request = read(&state, &params, search::search_request).await?;
+    let details = search::Details::of(&params)?;
     let mut found = execute::traceql::search(&state, &context.view()?, request).await?;
     hide_if_restricted(&context, &mut found.value.inspected_traces);
     let respond = move || {
-        let response =
-            json_response(&search::response(&found, params.get("q").is_some()), found.budget.clone())?;
+        let response = json_response(&search::response(&found, details), found.budget.clone())?;
         Ok(list_response(response, found.value.traces.is_empty(), &found.incomplete)?)
     };
     state.env.tasks.blocking(respond).await

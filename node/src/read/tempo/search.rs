@@ -30,7 +30,8 @@ const SPANS_PER_SPAN_SET: usize = 3;
 const NO_ROOT: &str = "<root span not yet received>";
 
 /// Search parameters that are never interpreted as tag filters.
-const RESERVED: [&str; 8] = ["q", "tags", "minDuration", "maxDuration", "limit", "spss", "start", "end"];
+const RESERVED: [&str; 9] =
+    ["q", "tags", "minDuration", "maxDuration", "limit", "spss", "start", "end", "name_rootless"];
 
 /// JSON form of Tempo's `tempopb.SearchResponse` message.
 #[derive(Debug, Serialize)]
@@ -219,12 +220,27 @@ fn tag(key: String, value: String) -> Expr {
     }
 }
 
-/// Builds the search response. `with_spans` includes the matching spans, for TraceQL searches.
-pub(super) fn response(found: &QueryOutcome<SearchReply>, with_spans: bool) -> impl Serialize {
+/// What a search response has of each trace.
+#[derive(Clone, Copy)]
+pub(super) struct Details {
+    /// The matching spans, for TraceQL searches.
+    spans: bool,
+    /// Whether a trace without a root has its [title](TraceSummary::title) instead of Tempo's placeholder.
+    names_rootless: bool,
+}
+
+impl Details {
+    pub(super) fn of(params: &Params) -> Result<Self, QueryError> {
+        let names_rootless = params.read("name_rootless", str::parse::<bool>)?.unwrap_or(false);
+        Ok(Details { spans: params.get("q").is_some(), names_rootless })
+    }
+}
+
+pub(super) fn response(found: &QueryOutcome<SearchReply>, details: Details) -> impl Serialize {
     let mut traces: Vec<&TraceSummary> = found.value.traces.iter().collect();
     traces.sort_by_key(|trace| (std::cmp::Reverse(trace.start_unix_nano), trace.trace_id));
     SearchResponse {
-        traces: lazy_list(traces.into_iter().map(move |trace| metadata(trace, with_spans))),
+        traces: lazy_list(traces.into_iter().map(move |trace| metadata(trace, details))),
         metrics: search_metrics(found.value.inspected_traces, found.bytes_scanned, &found.incomplete),
     }
 }
@@ -247,12 +263,12 @@ fn saturated(number: u64) -> u32 {
     number.try_into().unwrap_or(u32::MAX)
 }
 
-fn metadata(trace: &TraceSummary, with_spans: bool) -> TraceSearchMetadata {
+fn metadata(trace: &TraceSummary, details: Details) -> TraceSearchMetadata {
     let first = (trace.matched, &trace.spans, &trace.attributes);
     let others = trace.more_sets.iter().map(|set| (set.matched, &set.spans, &set.attributes));
     let span_sets: Vec<SpanSet> = std::iter::once(first)
         .chain(others)
-        .filter(|_| with_spans)
+        .filter(|_| details.spans)
         .map(|(matched, spans, of_set)| SpanSet {
             spans: spans.iter().map(span).collect(),
             matched: saturated(matched),
@@ -262,7 +278,7 @@ fn metadata(trace: &TraceSummary, with_spans: bool) -> TraceSearchMetadata {
     let services = trace.services.iter().map(|of| {
         (of.name.clone(), ServiceStats { span_count: saturated(of.spans), error_count: saturated(of.errors) })
     });
-    let root = trace.root.as_ref();
+    let root = if details.names_rootless { trace.title() } else { trace.root.as_ref() };
     TraceSearchMetadata {
         // Unlike Tempo, keep leading zeros: dropping them breaks correlation with logs.
         trace_id: hex::encode(trace.trace_id),
