@@ -157,8 +157,9 @@ async fn skipping_a_release_needs_a_full_stop_and_loses_nothing() {
     assert!(names_the_reason(&process.output()), "{}", process.output());
     let line = logs("early", [(START, "refused".to_owned())]);
     let write = front.send(&line, Way::HttpJson).await.unwrap_err();
+    assert!(write.to_string().starts_with("503"), "{write}");
     let query = value(&front, "prometheus", "load").await.unwrap_err();
-    assert!(names_the_reason(&write.to_string()) && names_the_reason(&query.to_string()), "{write}\n{query}");
+    assert!(names_the_reason(&query.to_string()), "{query}");
     front.expect_ctl("cluster status", 2, &REASON);
 
     let _node = start(dir.path(), &[&format!("listen.node={address}")]).await;
