@@ -33,8 +33,7 @@ pub struct ComputeRequest {
     pub by_minute: bool,
     /// The names that are counted individually. Each scan adds those that it finds first, until there is no room.
     pub names: AdmittedNames,
-    /// Whether the reply has [`Measure::InternalRoots`], which a front of version 0.1.0 cannot decode.
-    #[serde(default)]
+    /// Must be set, or a storage node of version 0.2.0 omits [`Measure::InternalRoots`]. No other version reads it.
     pub with_internal_roots: bool,
 }
 
@@ -66,7 +65,6 @@ pub(super) struct SpanCollector<'a> {
     distributions: HashMap<(Subject, Minute), Distribution>,
     /// Totals are not stored, so they need no exemplars.
     keeps_examples: bool,
-    counts_internal_roots: bool,
     /// The memory in use. The reservation runs ahead of it, because threads contend for the budget.
     bytes: usize,
     memory: MemoryReservation<'a>,
@@ -77,7 +75,6 @@ impl<'a> SpanCollector<'a> {
         SpanCollector {
             distributions: HashMap::default(),
             keeps_examples: request.by_minute,
-            counts_internal_roots: request.with_internal_roots,
             bytes: 0,
             memory: budget.reservation(),
         }
@@ -127,7 +124,7 @@ impl<'a> SpanCollector<'a> {
             });
             let subject = |measure| Subject::Span { measure, operation: span.operation.number, kind, status };
             self.record(subject(Measure::Spans), minute, span.duration(), span.weight, example);
-            if self.counts_internal_roots && span.is_internal_root() {
+            if span.is_internal_root() {
                 self.record(subject(Measure::InternalRoots), minute, span.duration(), span.weight, example);
             }
             for (edge, call) in incoming(trace, index).into_iter().chain(outgoing(trace, index)) {

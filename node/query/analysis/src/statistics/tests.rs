@@ -287,24 +287,6 @@ fn exemplars_do_not_depend_on_the_division_into_shards() {
     }
 }
 
-/// Otherwise, a late span would make the roots of a minute that version 0.1.0 has stored count twice.
-#[test]
-fn internal_roots_change_no_other_series() {
-    let spans = in_memory([Rows::Traces(random_spans(&Random::from_seed(10), 100))]);
-    let request = ComputeRequest {
-        signal: Signal::Traces,
-        minutes: all_minutes(),
-        by_minute: true,
-        names: AdmittedNames::default(),
-        with_internal_roots: false,
-    };
-    let without_roots = run(&spans, compute::leaf, request);
-    let mut aggregates = compute(&spans, Signal::Traces, all_minutes(), true);
-    assert_ne!(aggregates, without_roots);
-    aggregates.0.retain(|key, _| key.measure != Measure::InternalRoots);
-    assert_eq!(aggregates, without_roots);
-}
-
 #[test]
 fn rare_names_of_internal_roots_are_folded() {
     let random = &Random::from_seed(11);
