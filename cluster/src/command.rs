@@ -111,8 +111,18 @@ pub enum Command {
     },
     /// Sets the factors of adaptive sampling, if the tenant's latest change took effect at `expect_unix_nano`.
     AdjustSampling { tenant: String, expect_unix_nano: u64, factors: Factors, from_unix_nano: u64 },
+    /// Makes fronts reject a tenant's spans that start before `until`, which must be due for tail sampling.
+    CloseTailWindows { tenant: String, until: Window },
     /// Deletes a tenant's unsampled spans of a time range. The traces that `policy` retains must have been copied.
-    AdvanceTailSampling { tenant: String, policy: TailPolicy, time_unix_nano: Range<u64>, counts: TailCounts },
+    AdvanceTailSampling {
+        tenant: String,
+        policy: TailPolicy,
+        time_unix_nano: Range<u64>,
+        counts: TailCounts,
+        /// The id of the [closure](crate::state::TailClosure) during which they were copied. Version 0.2.0 sends none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        closure: Option<u64>,
+    },
 
     /// Stores the hash of a new token. `id` must follow the last id.
     AddToken { id: TokenId, token: Box<Token> },

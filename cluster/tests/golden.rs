@@ -146,7 +146,7 @@ fn commands() -> Vec<Command> {
             lost: "what only node-1 and node-4 had".into(),
         },
     ]);
-    commands.extend(sampling_commands());
+    commands.extend(sampling_commands(commands.len() as u64));
     commands.extend(policy_commands());
     let files = [("kept.yaml".into(), Some("groups".into())), ("deleted.yaml".into(), None)].into();
     commands.push(Command::SetRuleFiles { tenant: "shop".into(), files });
@@ -243,7 +243,8 @@ fn restore_commands() -> [Command; 3] {
     ]
 }
 
-fn sampling_commands() -> [Command; 3] {
+/// The first of these commands follows the one at `last_index`.
+fn sampling_commands(last_index: u64) -> [Command; 4] {
     let rules = vec![Rule { service: "cart".into(), operation: Some("GET".into()), probability: 0.25 }];
     let rates = Rates { probability: 0.5, rules };
     let tenant = || "shop".to_owned();
@@ -267,11 +268,13 @@ fn sampling_commands() -> [Command; 3] {
             tail_due_unix_nano: None,
         },
         Command::AdjustSampling { tenant: tenant(), expect_unix_nano: 10, factors, from_unix_nano: 20 },
+        Command::CloseTailWindows { tenant: tenant(), until: Window(2) },
         Command::AdvanceTailSampling {
             tenant: tenant(),
             policy: tail,
             time_unix_nano: 0..Window::NANOS,
             counts,
+            closure: Some(last_index + 2),
         },
     ]
 }

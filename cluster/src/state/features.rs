@@ -36,8 +36,11 @@ pub enum Feature {
     RetentionNotices,
     /// Enables the revisions of the service statistics, which the previous release would take for HA replicas.
     StatisticsRevisions,
-    /// Enables the tombstones of copied text, and the leaf requests that find it.
+    /// Enables new tombstones. The previous release cannot evaluate every query, selects other rows with some, and cannot find
+    /// or erase copied text.
     ErasedCopies,
+    /// Enables the closing of windows before their tail sampling, which pauses until then.
+    TailClosures,
     /// Enables LogQL's `any()` in the translations of searches.
     LogArrayElements,
     /// Enables the identities of log records and deltas that hold in any batch. A front of the previous release would give
@@ -59,6 +62,7 @@ impl Feature {
             Feature::RetentionNotices
             | Feature::StatisticsRevisions
             | Feature::ErasedCopies
+            | Feature::TailClosures
             | Feature::LogArrayElements
             | Feature::ContentIdentity
             | Feature::EntityRefs => 3,
@@ -112,11 +116,8 @@ impl ClusterState {
             Command::ChangePeriod { .. } | Command::SetSampling { tail_due_unix_nano: Some(_), .. } => {
                 Feature::RetentionNotices
             }
-            Command::AddTombstone { deletion, .. }
-                if deletion.due_unix_nano > 0 || deletion.needs_all_names =>
-            {
-                Feature::RetentionNotices
-            }
+            Command::AddTombstone { .. } => Feature::ErasedCopies,
+            Command::CloseTailWindows { .. } => Feature::TailClosures,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };

@@ -39,7 +39,7 @@ pub use policies::Policies;
 pub use recovery::INDEXES_AHEAD;
 pub use retention::retention_setting;
 pub use rules::RuleFiles;
-pub use sampling::TenantSampling;
+pub use sampling::{TailClosure, TenantSampling};
 pub use saved::SavedItems;
 pub use shards::REPLICATION_FACTOR;
 pub use types::{
@@ -156,8 +156,9 @@ impl ClusterState {
             Command::AdjustSampling { tenant, expect_unix_nano, factors, from_unix_nano } => {
                 self.adjust_sampling(&tenant, expect_unix_nano, factors, from_unix_nano)
             }
-            Command::AdvanceTailSampling { tenant, policy, time_unix_nano, counts } => {
-                self.advance_tail_sampling(&tenant, &policy, time_unix_nano, counts)
+            Command::CloseTailWindows { tenant, until } => self.close_tail_windows(&tenant, until),
+            Command::AdvanceTailSampling { tenant, policy, time_unix_nano, counts, closure } => {
+                self.advance_tail_sampling(&tenant, &policy, time_unix_nano, counts, closure)
             }
             Command::AddToken { id, token } => self.policies.add_token(id, *token),
             Command::RemoveToken { id } => Ok(self.policies.remove_token(id)),

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use oteld_types::Window;
 use oteld_types::sampling::{AdaptiveStage, Factors, HeadSchedule, Policy, TailCounts, TailPolicy};
+use oteld_types::{Signal, Window};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -27,6 +27,16 @@ pub struct TenantSampling {
     /// Tail sampling pauses until the notice of its changed policy ends at this time, in Unix nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tail_due_unix_nano: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tail_closure: Option<TailClosure>,
+}
+
+/// The windows that accept no more spans, because they are being sampled. A change of the tail policy opens them again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TailClosure {
+    /// Differs from that of every earlier closure.
+    pub id: u64,
+    pub until_unix_nano: u64,
 }
 
 impl TenantSampling {
@@ -62,6 +72,13 @@ impl ClusterState {
         sampling.tail_until_unix_nano..sampling.tail_due_end(self.time_unix_nano)
     }
 
+    /// Returns the start time, in Unix nanoseconds, before which a tenant's spans are sampled or being sampled; 0 for the other
+    /// signals. No earlier row may be acknowledged.
+    pub fn closed_until(&self, tenant: &str, signal: Signal) -> u64 {
+        let Some(sampling) = self.sampling.get(tenant).filter(|_| signal == Signal::Traces) else { return 0 };
+        sampling.tail_closure.map_or(0, |closure| closure.until_unix_nano).max(sampling.tail_until_unix_nano)
+    }
+
     pub(super) fn set_sampling(
         &mut self,
         tenant: String,
@@ -91,6 +108,9 @@ impl ClusterState {
         sampling.tail_due_unix_nano = tail_due_unix_nano
             .or(sampling.tail_due_unix_nano)
             .filter(|due| *due > 0 && policy.tail.is_some());
+        if sampling.policy.tail != policy.tail {
+            sampling.tail_closure = None;
+        }
         sampling.policy = policy;
         sampling.schedule(from_unix_nano);
         Ok(Applied::Done)
@@ -116,24 +136,40 @@ impl ClusterState {
         Ok(Applied::Done)
     }
 
+    pub(super) fn close_tail_windows(&mut self, tenant: &str, until: Window) -> Result<Applied, Rejected> {
+        let until_unix_nano = until.0.saturating_mul(Window::NANOS);
+        if until_unix_nano <= self.closed_until(tenant, Signal::Traces) {
+            return Ok(Applied::Unchanged);
+        }
+        let is_due = until_unix_nano <= self.tail_sampling_due(tenant).end;
+        let sampling = self.sampling.get_mut(tenant).filter(|_| is_due).ok_or_else(|| conflict(tenant))?;
+        let id = sampling.tail_closure.map_or(self.changed_at, |closure| closure.id);
+        sampling.tail_closure = Some(TailClosure { id, until_unix_nano });
+        Ok(Applied::Done)
+    }
+
     pub(super) fn advance_tail_sampling(
         &mut self,
         tenant: &str,
         policy: &TailPolicy,
         time_unix_nano: Range<u64>,
         counts: TailCounts,
+        closure_id: Option<u64>,
     ) -> Result<Applied, Rejected> {
         let due = self.tail_sampling_due(tenant);
         let sampling = self.sampling.get_mut(tenant).ok_or_else(|| conflict(tenant))?;
         if time_unix_nano.end <= due.start {
             return Ok(Applied::Unchanged);
         }
+        let closure = sampling.tail_closure.filter(|closure| closure.until_unix_nano >= time_unix_nano.end);
         if sampling.policy.tail.as_ref() != Some(policy)
+            || closure_id.is_some() && closure_id != closure.map(|closure| closure.id)
             || time_unix_nano.start != due.start
             || time_unix_nano.end > due.end
         {
             return Err(conflict(tenant));
         }
+        sampling.tail_closure.take_if(|closure| closure.until_unix_nano <= time_unix_nano.end);
         sampling.tail_until_unix_nano = time_unix_nano.end;
         sampling.tail_counts += counts;
         Ok(Applied::Done)
@@ -164,8 +200,11 @@ fn conflict(tenant: &str) -> Rejected {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use oteld_env::Random;
+    use oteld_types::ClusterId;
     use oteld_types::sampling::{AdaptivePolicy, Rates, Threshold};
-    use oteld_types::{ClusterId, Signal};
 
     use super::*;
     use crate::command::Command;
@@ -232,6 +271,7 @@ mod tests {
             policy: policy.clone(),
             time_unix_nano: start * Window::NANOS..end * Window::NANOS,
             counts: TailCounts { dropped_spans: 7, ..TailCounts::default() },
+            closure: None,
         };
         let outdated = TailPolicy { slower_than_ms: Some(1), ..tail.clone() };
         for command in [advance(&tail, 0, 991), advance(&tail, 5, 990), advance(&outdated, 0, 990)] {
@@ -250,6 +290,55 @@ mod tests {
         assert_eq!(state.floor("t", Signal::Traces), 900 * Window::NANOS);
         apply(&mut state, Command::AdvanceTime { unix_nano: 1095 * Window::NANOS }).unwrap();
         assert_eq!(floors(&state), [""; 0], "retention has passed the sampled spans");
+    }
+
+    /// Two fronts sample the first window in steps, while spans arrive and an operator turns the policy off and on.
+    #[test]
+    fn acknowledged_spans_are_among_those_that_tail_sampling_has_read() {
+        let tail = TailPolicy { after_seconds: 7200, slower_than_ms: None, others: Rates::uniform(1.0) };
+        let mut sampled_runs = 0;
+        for seed in 0..2000 {
+            let random = Random::from_seed(seed);
+            let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
+            state.advance_time(100 * Window::NANOS);
+            let mut acknowledged = BTreeSet::new();
+            let mut reads: [Option<(u64, BTreeSet<u64>)>; 2] = [None, None];
+            for step in 0..40 {
+                let read = &mut reads[random.in_range(0..2) as usize];
+                match random.in_range(0..5) {
+                    0 => {
+                        let tail = state.sampling_policy("t").tail.xor(Some(tail.clone()));
+                        set(&mut state, Policy { tail, ..Policy::default() }, step);
+                    }
+                    1 => {
+                        _ = apply(
+                            &mut state,
+                            Command::CloseTailWindows { tenant: "t".into(), until: Window(1) },
+                        )
+                    }
+                    2 => acknowledged.extend((state.closed_until("t", Signal::Traces) == 0).then_some(step)),
+                    3 => {
+                        let closure = state.sampling.get("t").and_then(|sampling| sampling.tail_closure);
+                        *read = closure.map(|closure| (closure.id, acknowledged.clone()));
+                    }
+                    _ => {
+                        let Some((id, spans)) = read.take() else { continue };
+                        let advance = Command::AdvanceTailSampling {
+                            tenant: "t".into(),
+                            policy: tail.clone(),
+                            time_unix_nano: 0..Window::NANOS,
+                            counts: TailCounts::default(),
+                            closure: Some(id),
+                        };
+                        if apply(&mut state, advance) == Ok(Applied::Done) {
+                            assert_eq!(spans, acknowledged, "seed {seed}");
+                            sampled_runs += 1;
+                        }
+                    }
+                }
+            }
+        }
+        assert!(sampled_runs > 100, "{sampled_runs}");
     }
 
     #[test]

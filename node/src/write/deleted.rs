@@ -151,8 +151,7 @@ pub(crate) async fn remove_deleted(
         let Some((deleted, is_kept)) = coverage.find_deleted(&rows).map_err(unavailable)? else {
             return Ok((request, None));
         };
-        request.rows.retain(&is_kept);
-        request.id.0 ^= u128::from(xxh3_64(&Vec::from_iter(is_kept.into_iter().map(u8::from)))) << 64;
+        request.retain(&is_kept);
         Ok((request, Some(deleted)))
     };
     tasks.blocking(remove).await

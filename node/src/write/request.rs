@@ -10,6 +10,7 @@ use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::{RequestId, Shard, Signal, Split, Tenant, Window};
 use oteld_ingest::decode::WrittenCounts;
 use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::quota::{Discard, DiscardReason};
 
@@ -30,6 +31,14 @@ pub struct WriteRequest {
     pub rows: WriteRows,
 }
 
+impl WriteRequest {
+    /// Removes the rows that are not kept. The id changes with them (PROTOCOL, failure 8).
+    pub(super) fn retain(&mut self, is_kept: &[bool]) {
+        self.rows.retain(is_kept);
+        self.id.0 ^= u128::from(xxh3_64(&Vec::from_iter(is_kept.iter().copied().map(u8::from)))) << 64;
+    }
+}
+
 /// The origin of restored rows. They must reach the shard that may already hold them, to be deduplicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
@@ -44,6 +53,12 @@ pub trait Ingest: Send + Sync {
     /// Returns once every row is durable on a majority of its replicas (P1). An error says nothing about what
     /// was stored: the caller sends the same request again, with the same id.
     async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, WriteError>;
+
+    /// Checks that tail sampling will read the spans that were just written, of which the oldest starts at the given time. They
+    /// must not be acknowledged before that.
+    async fn confirm_open(&self, _tenant: &Tenant, _start_unix_nano: u64) -> Result<(), WriteError> {
+        Ok(())
+    }
 
     /// Returns the digests under which the id of a log request is already stored. Covers every acknowledged
     /// attempt whose parts begin in one of `windows`.

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use crate::ctl::single_node;
 use crate::harness::Cluster;
@@ -256,6 +257,49 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     for target in [&restored, front] {
         target.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
         assert_eq!(target.trace_sizes().await.unwrap(), kept);
+    }
+}
+
+/// Sends one span after another to the window of `start` until one is rejected. Returns the number of acknowledged ones.
+async fn send_until_rejected(front: &Front, trace: u128, start: u64) -> usize {
+    let deadline = Instant::now() + 5 * PATIENCE;
+    let mut acknowledged = 0;
+    loop {
+        match front.send(&spans("shop", trace, [(acknowledged as u64 + 1, start)]), Way::HttpJson).await {
+            Ok(()) => acknowledged += 1,
+            Err(error) if error.to_string().contains("tail sampling period") => return acknowledged,
+            Err(_) => {}
+        }
+        assert!(Instant::now() < deadline, "the window is still open");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spans_that_race_with_tail_sampling_are_kept_or_rejected() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("sampling: { interval: 20ms }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    cluster.set_sampling(json!({ "tail": { "after_seconds": 3600, "others": { "probability": 1 } } })).await;
+    let first = now() / WINDOW - 9;
+    for window in first..first + 3 {
+        let traces = [2 * u128::from(window), 2 * u128::from(window) + 1];
+        let acknowledged = tokio::join!(
+            send_until_rejected(cluster.front(1), traces[0], window * WINDOW),
+            send_until_rejected(cluster.front(2), traces[1], window * WINDOW),
+        );
+        let end = (window + 1) * WINDOW;
+        cluster
+            .front(1)
+            .sampling_until("the window is sampled", |of| of["tail_until_unix_nano"] == end)
+            .await;
+        for (trace, acknowledged) in traces.into_iter().zip(<[usize; 2]>::from(acknowledged)) {
+            // The first attempt of the rejected span may have been stored.
+            let stored = cluster.front(1).tempo_spans(trace).await.map_or(0, |spans| spans.len());
+            assert!((acknowledged..=acknowledged + 1).contains(&stored), "{stored} of {acknowledged}");
+        }
     }
 }
 

@@ -140,6 +140,7 @@ fn sampling_settings(tenant: &str, sampling: &TenantSampling) -> Vec<Setting> {
         changed_unix_nano: _,
         tail_counts: _,
         tail_due_unix_nano: _,
+        tail_closure: _,
     } = sampling;
     let mut settings = Vec::new();
     if *policy != Policy::default() {

@@ -6,6 +6,7 @@
 mod adaptive;
 mod tail;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -46,7 +47,11 @@ impl SamplingTasks {
         match self.gatherer.meta.propose(command).await {
             Ok(applied) => Ok(applied == Applied::Done),
             Err(ProposeError::Rejected(_)) => Ok(false),
-            Err(error) => Err(QueryError::new(QueryErrorKind::Unavailable, error.to_string())),
+            Err(error) => Err(unavailable(error)),
         }
     }
+}
+
+fn unavailable(error: impl Display) -> QueryError {
+    QueryError::new(QueryErrorKind::Unavailable, error.to_string())
 }

@@ -1,5 +1,5 @@
-//! Samples the due windows, oldest first: copies their retained traces to an internal tenant, and then raises the floor
-//! of the original. A failure before that last step deletes nothing.
+//! Samples the due windows, oldest first: closes a window to new spans, copies its retained traces to an internal tenant, and
+//! then raises the floor of the original. A failure before that last step deletes nothing.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oteld_cluster::command::Command;
+use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Rows, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
 use oteld_query::sampling::{MARGIN_NANOS, SelectRequest};
@@ -17,7 +18,7 @@ use oteld_types::sampling::{TailCounts, TailPolicy};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::SamplingTasks;
+use super::{SamplingTasks, unavailable};
 use crate::derived::schedule::Schedule;
 use crate::derived::splits;
 use crate::jobs::ownership::Share;
@@ -37,7 +38,7 @@ const READ_SPANS: u64 = 10_000;
 /// What a front remembers of a tenant between rounds.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The rounds in which late spans were arriving. Once their window is sampled, fronts reject them.
+    /// The rounds in which late spans were arriving. Once their window is closed, fronts reject them.
     waited_rounds: u32,
     /// The last failure, and the remaining rounds of its backoff. Each attempt writes its copies again.
     failure: Option<(QueryError, u32)>,
@@ -84,7 +85,9 @@ impl PeriodicJob for TailSampling {
     }
 
     fn is_in_use(&self) -> bool {
-        self.0.view.state().sampling.values().any(|sampling| sampling.policy.tail.is_some())
+        let state = self.0.view.state();
+        state.supports(Feature::TailClosures)
+            && state.sampling.values().any(|sampling| sampling.policy.tail.is_some())
     }
 
     fn failures(&self) -> &AtomicU64 {
@@ -149,11 +152,21 @@ impl SamplingTasks {
                 return Ok(true);
             };
             next_unix_nano = window.end_unix_nano();
-            let Some(counts) = self.copy_window(tenant, due.start, window, &policy).await? else { continue };
-            let time_unix_nano = due.start..next_unix_nano;
-            let policy = policy.clone();
-            let advance =
-                Command::AdvanceTailSampling { tenant: tenant.0.to_string(), policy, time_unix_nano, counts };
+            if self.first_window(tenant, window.start_unix_nano()..next_unix_nano).await?.is_none() {
+                continue;
+            }
+            let Some(closure) = self.close(tenant, window).await? else { break };
+            // Until then, spans may have arrived in an earlier window that was empty.
+            let window = self.first_window(tenant, due.start..next_unix_nano).await?.unwrap_or(window);
+            next_unix_nano = window.end_unix_nano();
+            let counts = self.copy_window(tenant, due.start, window, &policy).await?;
+            let advance = Command::AdvanceTailSampling {
+                tenant: tenant.0.to_string(),
+                policy: policy.clone(),
+                time_unix_nano: due.start..next_unix_nano,
+                counts,
+                closure: Some(closure),
+            };
             if !self.commit(advance).await? {
                 break;
             }
@@ -166,23 +179,39 @@ impl SamplingTasks {
         Ok(false)
     }
 
-    /// Stores everything that must outlive the spans of a window: its statistics, and the retained traces. Returns `None` if
-    /// it has no spans. Fails unless these are still the only spans from `sampled_until_unix_nano` to the window's end.
+    /// Returns the first window of a time range that has spans.
+    async fn first_window(
+        &self,
+        tenant: &Tenant,
+        time_unix_nano: Range<u64>,
+    ) -> Result<Option<Window>, QueryError> {
+        let request = FingerprintsRequest { signal: Signal::Traces, time_unix_nano };
+        Ok(self.data.query(tenant, request).await?.of_rows().first().map(|(minute, _)| minute.window()))
+    }
+
+    /// Closes the windows up to `last`, so that later reads have every span of theirs that is ever acknowledged. Returns the id
+    /// of the closure; `None` if an operator or another front has interfered.
+    async fn close(&self, tenant: &Tenant, last: Window) -> Result<Option<u64>, QueryError> {
+        self.commit(Command::CloseTailWindows { tenant: tenant.0.to_string(), until: Window(last.0 + 1) })
+            .await?;
+        let state = self.gatherer.latest_state().await.map_err(unavailable)?;
+        let closure = state.sampling.get(&*tenant.0).and_then(|sampling| sampling.tail_closure);
+        let Some(closure) = closure.filter(|of| of.until_unix_nano >= last.end_unix_nano()) else {
+            return Ok(None);
+        };
+        self.gatherer.sync.spread().await.map_err(unavailable)?;
+        Ok(Some(closure.id))
+    }
+
+    /// Stores everything that must outlive the spans of a closed window: its statistics, and the retained traces.
     async fn copy_window(
         &self,
         tenant: &Tenant,
         sampled_until_unix_nano: u64,
         window: Window,
         policy: &TailPolicy,
-    ) -> Result<Option<TailCounts>, QueryError> {
+    ) -> Result<TailCounts, QueryError> {
         let Range { start, end } = window.start_unix_nano()..window.end_unix_nano();
-        let fingerprints = |from| {
-            self.data.query(tenant, FingerprintsRequest { signal: Signal::Traces, time_unix_nano: from..end })
-        };
-        let before = fingerprints(start).await?.of_rows();
-        if before.is_empty() {
-            return Ok(None);
-        }
         // Calls at the start of the next window have their parents in this one.
         self.statistics.store_spans(tenant, start..end + MARGIN_NANOS).await?;
         let splits = splits(&self.view, tenant)?;
@@ -198,12 +227,7 @@ impl SamplingTasks {
             self.copy_traces(tenant, &retained.traces, start..end + MARGIN_NANOS).await?;
             counts += retained.counts;
         }
-        if fingerprints(sampled_until_unix_nano).await?.of_rows() != before {
-            let message =
-                format!("late spans of tenant {} arrived while their window was being sampled", tenant.0);
-            return Err(QueryError::new(QueryErrorKind::Unavailable, message));
-        }
-        Ok(Some(counts))
+        Ok(counts)
     }
 
     /// Copies the spans that start in `time`, given the id and span count of each trace. A read that is too large is divided

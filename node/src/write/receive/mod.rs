@@ -248,21 +248,36 @@ impl ReceiveState {
 
     /// Writes the request, and reports the rows that are older than the retention period or were stored before.
     async fn write(&self, prepared: PreparedWrite) -> Result<IngestOutcome, WriteError> {
-        let PreparedWrite { request, mut ingested, .. } = prepared;
+        let PreparedWrite { mut request, mut ingested, .. } = prepared;
         if request.rows.is_empty() {
             return Ok(ingested);
         }
-        let floor = self.ingest.floor(&request.tenant, request.rows.signal());
+        let tenant = request.tenant.clone();
+        let signal = request.rows.signal();
+        let closed_until = self.ingest.metadata().map_or(0, |state| state.closed_until(&tenant.0, signal));
+        let floor = self.ingest.floor(&tenant, signal).max(closed_until);
         ingested.written = ingested.written.map(|_| WrittenCounts::of(&request.rows, floor));
         if let Some((first, items)) = expired(&request.rows, floor) {
-            let is_sampled = self.ingest.floor(&request.tenant.sampled(), request.rows.signal()) < floor;
+            let is_sampled = self.ingest.floor(&tenant.sampled(), signal) < floor;
             let limit = if is_sampled { "tail sampling period" } else { "retention period or size limit" };
             let message = format!("{items} rejected: older than the tenant's {limit}");
             let service = service_at(&request.rows, first);
             ingested.reject(Discard { reason: DiscardReason::Expired, items, service, message });
+            if is_sampled {
+                // The stores still accept the spans of a window that is being sampled.
+                request
+                    .retain(&Vec::from_iter(request.rows.event_times_unix_nano().map(|time| time >= floor)));
+            }
+        }
+        let mut oldest_span = None;
+        if signal == Signal::Traces {
+            oldest_span = request.rows.event_times_unix_nano().filter(|time| *time >= floor).min();
         }
         let hashes = RecentItems::hashes(&request.rows);
         let written = self.ingest.write(request).await?;
+        if let Some(start_unix_nano) = oldest_span {
+            self.ingest.confirm_open(&tenant, start_unix_nano).await?;
+        }
         let items = self.recent_items.insert(&hashes).max(written.duplicate_rows).min(ingested.accepted);
         if items > 0 {
             let message = format!("{items} of {} items had been received before", ingested.accepted);

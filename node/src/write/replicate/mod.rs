@@ -71,6 +71,18 @@ impl Ingest for Replicator {
         self.queues.write(signal, set_writes, deadline).await
     }
 
+    async fn confirm_open(&self, tenant: &Tenant, start_unix_nano: u64) -> Result<(), WriteError> {
+        // A window is read only once its closure has spread. If a valid lease does not show it, the read follows the write.
+        let confirmed = self.view.lease().confirm(self.timeout / 4).await;
+        confirmed.map_err(|error| WriteError::Unavailable { reason: error.to_string() })?;
+        if start_unix_nano < self.view.state().closed_until(&tenant.0, Signal::Traces) {
+            let reason =
+                format!("tail sampling is processing the window of some spans of tenant {}; retry", tenant.0);
+            return Err(WriteError::Unavailable { reason });
+        }
+        Ok(())
+    }
+
     async fn stored_digests(
         &self,
         request: &WriteRequest,

@@ -117,6 +117,7 @@ impl Restore {
     /// Restores the selected rows, streaming progress to `lines` as JSON. Stops if the client disconnects.
     async fn run(self, file: Arc<SpooledSegment>, selection: Selection, lines: mpsc::Sender<Bytes>) {
         let selection = Arc::new(selection);
+        let unsampled = self.unsampled_tenants(&file.segment, &selection);
         let plan = {
             let restore = self.clone();
             let file = file.clone();
@@ -139,7 +140,10 @@ impl Restore {
                     so_far.deleted += page.deleted;
                     so_far.unreadable += page.unreadable;
                 }
-                Ok(None) => so_far.done = true,
+                Ok(None) => match self.confirm_open(&unsampled, &file.segment).await {
+                    Ok(()) => so_far.done = true,
+                    Err(error) => so_far.error = Some(error.to_string()),
+                },
                 Err(error) => so_far.error = Some(error.to_string()),
             }
             let mut line = serde_json::to_vec(&so_far).expect("restore progress is serializable");
@@ -148,6 +152,26 @@ impl Restore {
                 return;
             }
         }
+    }
+
+    /// Returns the tenants with selected spans in a segment whose window has not been tail sampled here.
+    fn unsampled_tenants(&self, segment: &Segment, selection: &Selection) -> BTreeSet<Tenant> {
+        let info = segment.info();
+        if info.signal != Signal::Traces {
+            return BTreeSet::new();
+        }
+        let groups =
+            selection.pages(segment).into_iter().map(|page| &segment.groups()[segment.pages()[page].group]);
+        let mut owners = BTreeSet::from_iter(groups.map(|group| Tenant::new(owner_of(&group.tenant.0))));
+        owners.retain(|owner| info.min_time_unix_nano >= self.ingest.floor(owner, Signal::Traces));
+        owners
+    }
+
+    async fn confirm_open(&self, tenants: &BTreeSet<Tenant>, segment: &Segment) -> Result<(), WriteError> {
+        for tenant in tenants {
+            self.ingest.confirm_open(tenant, segment.info().min_time_unix_nano).await?;
+        }
+        Ok(())
     }
 
     /// Decides which groups are adopted. Blocking.
@@ -217,8 +241,8 @@ impl Restore {
         selection: &Selection,
     ) -> Result<RestoreProgress, RestoreError> {
         let PageInfo { group, bytes, rows: unreadable, .. } = file.segment.pages()[page];
-        let Group { shard, tenant, .. } = file.segment.groups()[group].clone();
-        let (id, digest) = selection.request(&file.segment, &[page]);
+        let Group { shard, tenant: source, .. } = file.segment.groups()[group].clone();
+        let (mut id, digest) = selection.request(&file.segment, &[page]);
         let mut rows = match self.env.tasks.blocking(move || file.segment.page(page)).await {
             Ok(rows) => rows,
             Err(SegmentError::Corrupt { .. }) => {
@@ -226,12 +250,14 @@ impl Restore {
             }
             Err(error) => return Err(error.into()),
         };
-        retain_times(&mut rows, &selection.times(&tenant));
+        retain_times(&mut rows, &selection.times(&source));
         if rows.is_empty() {
             return Ok(RestoreProgress::default());
         }
         let selected = rows.len() as u64;
-        let tenant = self.destination(tenant, rows.signal(), rows.event_time_unix_nano(0));
+        let tenant = self.destination(source.clone(), rows.signal(), rows.event_time_unix_nano(0));
+        // If the window was sampled since an earlier attempt, this one must not count as its duplicate.
+        id.0 ^= u128::from(tenant != source) << 127;
         let floor = self.ingest.floor(&tenant, rows.signal());
         retain_times(&mut rows, &(floor..u64::MAX));
         let expired = selected - rows.len() as u64;
