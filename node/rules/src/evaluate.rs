@@ -7,7 +7,7 @@ use oteld_query::promql::{LOOKBACK_MS, Labels, STALE, Sample};
 use oteld_query::template::alert::Context;
 use oteld_query::{QueryError, QueryErrorKind};
 
-use crate::erasure::Erasures;
+use crate::erasure::{Erasures, QueriedAnnotations};
 use crate::expand::{expand, template_value};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
 use crate::series::{self, Output};
@@ -239,6 +239,10 @@ impl<B: Backend> Evaluator<B> {
         let current = async {
             let Answer { vector, warning } = answer?;
             let mut alerts = self.expand(rule, vector, tick).await?;
+            let queried = QueriedAnnotations::of(rule, tick.time_ms);
+            for alert in alerts.values_mut() {
+                alert.queried.clone_from(&queried);
+            }
             if let Some(warning) = warning {
                 alerts.values_mut().for_each(|alert| alert.annotations.set(WARNING_ANNOTATION, &warning));
             }

@@ -9,7 +9,7 @@ use oteld_query::promql::Labels;
 use oteld_query::{QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
-use crate::erasure::Erasures;
+use crate::erasure::{Erasures, QueriedAnnotations};
 use crate::group::{Rule, RuleKey};
 
 /// How long a resolution is resent. Alertmanager ignores one that is ahead of its clock.
@@ -51,6 +51,8 @@ pub struct RuleState {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Alert {
     pub annotations: Labels,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) queried: Option<QueriedAnnotations>,
     /// The latest value of the expression.
     pub value: f64,
     pub active_at_ms: i64,
@@ -84,6 +86,7 @@ impl Alert {
     pub(crate) fn pending(annotations: Labels, value: f64, active_at_ms: i64) -> Self {
         Alert {
             annotations,
+            queried: None,
             value,
             active_at_ms,
             fired_at_ms: None,
@@ -189,6 +192,9 @@ impl RuleState {
 
     pub(crate) fn erase(&mut self, erasures: &Erasures) {
         self.alerts.retain(|labels, alert| erasures.of_alert(labels, alert.active_at_ms).is_none());
+        for alert in self.alerts.values_mut() {
+            erasures.erase_queried(&mut alert.annotations, &mut alert.queried);
+        }
     }
 
     /// Records whether data was unavailable at `time_ms`.

@@ -182,7 +182,11 @@ pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progre
         progress.unreachable_nodes.extend(of_companion.unreachable_nodes);
     }
     // Each front has the alerts in its memory, and the ledger on its disk.
-    if Holder::of_deletion(&tombstone.deletion) == Some(Holder::Alerts) {
+    let tenant = &tombstone.deletion.tenant;
+    let has_alerts = Holder::of_deletion(&tombstone.deletion) == Some(Holder::Alerts)
+        || report.state.rule_files.keys().any(|(owner, _)| owner == tenant)
+        || report.state.alerting_items.keys().any(|key| key.tenant == *tenant);
+    if has_alerts && tombstone.deletion.is_request() {
         for (id, node) in report.state.current_nodes().filter(|(_, node)| node.roles.front) {
             match report.own.get(&id) {
                 None => progress.unreachable_nodes.push(node.name.clone()),

@@ -331,6 +331,35 @@ fn files_with(dir: &std::path::Path, text: &str) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erased_text_leaves_the_annotations_that_queried_it() {
+    const RULE: &str = r#"groups:
+- name: shop
+  interval: 1s
+  rules:
+  - alert: Up
+    expr: vector(1)
+    annotations: { summary: "a slow query", jobs: '{{ range query "load" }}{{ .Labels.job }}{{ end }}' }
+"#;
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &[]).await;
+    let receiver = Receiver::start().await;
+    front.add_webhook(&receiver).await;
+    front
+        .store(&crate::send::metrics("xyzzy", "load", false, [(now() - MINUTE_NANOS, 1.0)]), Way::Grpc)
+        .await;
+    front.load_rules(RULE).await;
+    receiver.message("the alert fires", |message| message.to_string().contains("xyzzy")).await;
+
+    front.expect_ctl("delete metrics load --yes --wait", 0, &["erased"]);
+    assert_eq!(files_with(dir.path(), "xyzzy"), Vec::<std::path::PathBuf>::new());
+    let alerts = front.ask("/prometheus/api/v1/alerts", &[]).await.unwrap().to_string();
+    assert!(
+        alerts.contains("firing") && alerts.contains("a slow query") && !alerts.contains("xyzzy"),
+        "{alerts}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn erased_text_leaves_statistics_alerts_and_later_messages() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("node"), &["statistics.interval=1s"]).await;

@@ -1,15 +1,20 @@
 //! Searches all fields of a row for many texts at once.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use aho_corasick::AhoCorasick;
 use oteld_columnar::model::remote_write::NAME_KEY;
 use oteld_columnar::model::{AnyValue, Attributes, LogRow, Series, SpanRow, Stream};
 use oteld_env::cancellation_point;
+use oteld_logql::json_text;
 use oteld_promql::MetadataEntry;
 use oteld_promql::translate::job;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::text::value_text;
+
+/// How often a text may have been escaped. A line of JSON can be wrapped by a container runtime, and again by an agent.
+const ESCAPE_LEVELS_MAX: usize = 3;
 
 /// The indices of the texts that a row has.
 pub(super) type Hits = BTreeSet<usize>;
@@ -21,6 +26,12 @@ pub(super) struct TextFinder(AhoCorasick);
 fn splits_word(field: &str, position: usize) -> bool {
     let (before, after) = field.split_at(position);
     before.ends_with(char::is_alphanumeric) && after.starts_with(char::is_alphanumeric)
+}
+
+/// Returns the longest part of a text that no encoder escapes. It may be empty.
+pub(super) fn verbatim_part(text: &str) -> &str {
+    let parts = text.split(|c: char| !c.is_ascii_alphanumeric() && !" -_.:,@".contains(c));
+    parts.max_by_key(|part| part.len()).unwrap_or_default()
 }
 
 impl TextFinder {
@@ -90,7 +101,20 @@ impl TextFinder {
         }
     }
 
+    /// Searches a field as it is, and as a parser of JSON or logfmt would read the strings in it.
     fn search(&self, field: &str, hits: &mut Hits) {
+        let mut field = Cow::Borrowed(field);
+        self.search_verbatim(&field, hits);
+        for _ in 0..ESCAPE_LEVELS_MAX {
+            if !field.contains('\\') {
+                return;
+            }
+            field = json_text(&format!("\"{field}\"")).into_owned().into();
+            self.search_verbatim(&field, hits);
+        }
+    }
+
+    fn search_verbatim(&self, field: &str, hits: &mut Hits) {
         cancellation_point();
         for found in self.0.find_overlapping_iter(field) {
             if !splits_word(field, found.start()) && !splits_word(field, found.end()) {

@@ -16,7 +16,7 @@ use oteld_query_foundation::text_search::{TextSearch, pattern};
 use oteld_query_foundation::{LeafContext, QueryError, regexp};
 use serde::{Deserialize, Serialize};
 
-use super::row_text::{Hits, TextFinder};
+use super::row_text::{Hits, TextFinder, verbatim_part};
 use super::{DeletedRowVisitor, each_series, visit_deleted_rows};
 use crate::deletion::select_rows;
 
@@ -162,13 +162,17 @@ impl<'a> Search<'a> {
         }
         let mut searches = Vec::new();
         let mut bodies = Vec::new();
-        if unseen <= INDEXED_TEXTS_MAX {
-            for (_, text) in
-                self.request.texts.iter().enumerate().filter(|(index, _)| !self.seen.contains(index))
-            {
+        let texts = self.request.texts.iter().enumerate().filter(|(index, _)| !self.seen.contains(index));
+        let texts = texts.map(|(_, text)| text.as_str());
+        if unseen <= INDEXED_TEXTS_MAX && texts.clone().all(|text| !verbatim_part(text).is_empty()) {
+            for text in texts {
+                let part = verbatim_part(text);
                 searches.push(TextSearch::new(text)?);
+                if part != text {
+                    searches.push(TextSearch::new(part)?);
+                }
                 if signal == Signal::Logs {
-                    bodies.push(Predicate::Body(regexp::anywhere(&pattern(text))?.substring_filter()));
+                    bodies.push(Predicate::Body(regexp::anywhere(&pattern(part))?.substring_filter()));
                 }
             }
         }

@@ -49,7 +49,11 @@ fn login(random: &Random, ordinal: u32, outcome: &str, user: &str) -> LogRow {
     let stream = Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope });
     let mut record = LogRecord { time_unix_nano: random.in_range(TIME), ..LogRecord::default() };
     record.attributes.0.push(padding(random));
-    if random.in_range(0..2) == 0 {
+    if random.in_range(0..4) > 0 {
+        let mut user = user.to_owned();
+        for _ in 0..random.in_range(0..3) {
+            user = user.replace('\\', r"\\").replace('/', r"\/").replace('ë', r"\u00eb");
+        }
         record.body = format!("login {outcome} for <{user}>").into();
     } else {
         record.body = format!("login {outcome}").into();
@@ -85,10 +89,11 @@ fn is_selected(holder: Holder, texts: &BTreeSet<String>, rows: Vec<MetricRow>) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_text_that_no_remaining_row_has_is_erased() {
-    for seed in 0..12 {
+    for seed in 0..24 {
         let random = &Random::from_seed(seed);
         // Some names are the start of others.
-        let users = Vec::from_iter((0..pick(random, &[8, 40])).map(|number| format!("zoë{number}")));
+        let prefix = pick(random, &["zoë", r"CORP\ada", "/home/zoë-"]);
+        let users = Vec::from_iter((0..pick(random, &[8, 40])).map(|number| format!("{prefix}{number}")));
         let end = pick(random, &[TIME.end, START + 500]);
         let mut deleted = BTreeSet::new();
         let mut remaining = BTreeSet::new();

@@ -11,7 +11,7 @@ use oteld_query::promql::Labels;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::erasure::Erasures;
+use crate::erasure::{Erasures, QueriedAnnotations};
 
 /// How long an episode is kept after its end, and thus how long a destination may be unreachable.
 pub const RETENTION_MS: i64 = 24 * 3_600_000;
@@ -42,6 +42,8 @@ pub struct Episode {
     pub labels: Labels,
     /// As they were at its end, or else at its start.
     pub annotations: Labels,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) queried: Option<QueriedAnnotations>,
     pub ended_at_ms: Option<i64>,
     /// The latest message about it that each destination has accepted, by the id of the destination.
     pub(super) deliveries: BTreeMap<u64, Delivery>,
@@ -96,9 +98,12 @@ impl Episode {
             let stage = if other.ended_at_ms < self.ended_at_ms { Stage::Firing } else { stage };
             self.record(destination, Delivery { at_ms, stage });
         }
-        if (other.ended_at_ms, &other.annotations) > (self.ended_at_ms, &self.annotations) {
+        if (other.ended_at_ms, &other.annotations, &other.queried)
+            > (self.ended_at_ms, &self.annotations, &self.queried)
+        {
             self.ended_at_ms = other.ended_at_ms;
             self.annotations = other.annotations.clone();
+            self.queried.clone_from(&other.queried);
         }
         if self.is_erased || other.is_erased {
             self.erase();
@@ -108,6 +113,7 @@ impl Episode {
     fn erase(&mut self) {
         self.labels = self.labels.only(&["alertname"]);
         self.annotations = Labels::default();
+        self.queried = None;
         self.is_erased = true;
     }
 }
@@ -132,6 +138,7 @@ impl Ledger {
     /// Ends the episodes with erased text, and keeps only their keys and names. Their destinations can still close them.
     pub fn erase(&mut self, erasures: &Erasures) {
         for (key, episode) in &mut self.episodes {
+            erasures.erase_queried(&mut episode.annotations, &mut episode.queried);
             if let Some(erasure) = erasures.of_alert(&episode.labels, key.started_at_ms) {
                 episode.ended_at_ms.get_or_insert(erasure.deleted_at_ms.max(key.started_at_ms + 1));
                 episode.erase();

@@ -138,6 +138,7 @@ impl Ledger {
             if episode.ended_at_ms.is_none() && key.started_at_ms < resolved_at_ms {
                 episode.ended_at_ms = Some(resolved_at_ms);
                 episode.annotations = alert.annotations.clone();
+                episode.queried.clone_from(&alert.queried);
             }
             is_known |= episode.ended_at_ms.is_none_or(|ended_at_ms| ended_at_ms > fired_at_ms);
         }
@@ -150,6 +151,7 @@ impl Ledger {
         let episode = Episode {
             labels: labels.clone(),
             annotations: alert.annotations.clone(),
+            queried: alert.queried.clone(),
             ended_at_ms: alert.resolved_at_ms,
             deliveries: BTreeMap::new(),
             is_erased: false,

@@ -82,7 +82,8 @@ impl Catalog {
             until_ms: (deletion.time_unix_nano.end / 1_000_000) as i64,
             deleted_at_ms: (created_unix_nano / 1_000_000) as i64,
         };
-        let hashes = CopySelection::of_deletion(deletion).into_iter().flat_map(|copies| copies.hashes);
+        let copies = CopySelection::of_deletion(deletion).filter(|copies| copies.holder == Holder::Alerts);
+        let hashes = copies.into_iter().flat_map(|copies| copies.hashes);
         self.erasures.entry(deletion.tenant.clone()).or_default().add(hashes, erasure);
         self.erasure_id = *id;
     }
@@ -122,9 +123,9 @@ impl Catalog {
     }
 }
 
-/// Yields the tombstones that erase text from alerts. A lifted one still applies to the ledger of a front that was down.
+/// Yields the tombstones that can erase text from alerts. A lifted one still applies to the ledger of a front that was down.
 fn erasures_of_alerts(metadata: &ClusterState) -> impl DoubleEndedIterator<Item = &Tombstone> {
-    metadata.tombstones.list.iter().filter(|of| Holder::of_deletion(&of.deletion) == Some(Holder::Alerts))
+    metadata.tombstones.list.iter().filter(|of| of.deletion.is_request())
 }
 
 fn decode_policies(items: &AlertingItems) -> BTreeMap<String, Arc<Policy>> {
