@@ -14,6 +14,7 @@ use oteld_columnar::scan::{
     BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
     ScanBudget, ScanError, ScanRequest, ScanScope,
 };
+use oteld_logql::selection::RecordSelection;
 use oteld_promql::copies::{CopySelection, Holder};
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::value_text;
@@ -36,6 +37,9 @@ pub const FUTURE_TIMES_MAX: usize = 1000;
 const PROBE: &str = "probe-5d1c0e7a";
 
 fn selection(deletion: &Deletion, limits: &Limits) -> Result<Selection, QueryError> {
+    if deletion.signal == Signal::Logs {
+        return RecordSelection::parse_deletion(&deletion.query, limits).map(Selection::Records);
+    }
     Ok(match Selection::parse(deletion.signal, &deletion.query, &deletion.promoted_attributes, limits)? {
         Selection::Series(series) if deletion.needs_all_names => {
             Selection::Series(series.needing_all_names())
@@ -100,6 +104,19 @@ pub fn check_query(deletion: &Deletion, limits: &Limits) -> Result<Option<BroadS
         Selection::Records(records) => records.optional_label()?.map(optional),
         Selection::Spans(spans) => spans.selects_any(PROBE).then_some(BroadSelection::Everything),
     })
+}
+
+/// Returns the deletion of the lines that `deletion` leaves although its query returns them, because they have an error;
+/// `None` if there can be none.
+///
+/// # Errors
+/// If the query does not parse.
+pub fn of_lines_with_errors(deletion: &Deletion) -> Result<Option<Deletion>, QueryError> {
+    if deletion.signal != Signal::Logs {
+        return Ok(None);
+    }
+    let query = RecordSelection::query_of_omitted_lines(&deletion.query, &accepted_limits())?;
+    Ok(query.map(|query| Deletion { query, ..deletion.clone() }))
 }
 
 /// The store's [`DeletionMatcher`](oteld_columnar::scan::DeletionMatcher).
@@ -203,7 +220,7 @@ pub(crate) fn preview(
 ) -> Result<Preview, QueryError> {
     let scope = &context.scope(&deletion.time_unix_nano);
     let mut preview = Preview::default();
-    match selection(deletion, context.limits)? {
+    match selection(deletion, &accepted_limits())? {
         Selection::Series(series) => series.each_selector(&mut |select| {
             context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |found| {
                 preview.rows += found.rows().len() as u64;

@@ -14,13 +14,17 @@ use std::time::Duration;
 use oteld_api::admin::deletion::DeletionStatus;
 use oteld_cluster::command::Rejected;
 use oteld_cluster::handle::ProposeError;
+use oteld_columnar::model::Tenant;
+use oteld_query::deletion::{PreviewRequest, of_lines_with_errors};
 use oteld_query::{QueryError, QueryErrorKind};
-use oteld_types::tombstone::{Tombstone, intersection};
+use oteld_types::tombstone::{Deletion, Tombstone, intersection};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::verdict::ClusterReport;
 use crate::gatherer::{AdminError, Gatherer};
+use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
+use crate::tenancy::TenantView;
 pub(crate) use copies::evict_deleted_series;
 use plan::Plan;
 
@@ -50,6 +54,7 @@ impl Deletions {
     /// Commits a tombstone, and waits until every read quorum knows it (PROTOCOL, D1). Returns its id.
     async fn commit(&self, plan: &Plan) -> Result<u64, AdminError> {
         let deletion = plan.deletion();
+        self.check_lines_with_errors(plan).await?;
         let command = self.command(plan).await?;
         match self.gatherer.meta.propose(command).await {
             Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
@@ -85,6 +90,22 @@ impl Deletions {
                 )));
             }
             sleep(STATUS_POLL).await;
+        }
+    }
+
+    /// Refuses a query that returns lines with an error, unless it says whether they are to be deleted.
+    async fn check_lines_with_errors(&self, plan: &Plan) -> Result<(), AdminError> {
+        let deletion = plan.deletion();
+        let Some(omitted) = of_lines_with_errors(deletion)? else { return Ok(()) };
+        let time_unix_nano = deletion.range_at(plan.now_unix_nano().max(deletion.due_unix_nano));
+        let request = PreviewRequest(Deletion { time_unix_nano, ..omitted });
+        let view = TenantView::whole(Tenant::new(&deletion.tenant));
+        match run_merged(&self.read, &view, request).await?.require_complete()?.value.rows {
+            0 => Ok(()),
+            lines => Err(AdminError::Invalid(format!(
+                "nothing was deleted: the query also returns {lines} lines on which a parser, filter or template fails, and \
+                 which may match by accident; append `| drop __error__` to delete them too, or `| __error__=\"\"` to keep them"
+            ))),
         }
     }
 

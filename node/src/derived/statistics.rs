@@ -312,22 +312,15 @@ impl StatisticsWriter {
         if outdated.is_empty() && (was_complete || is_unused) && !is_recent(window, now) {
             return Ok(check);
         }
-        let failure = self.store_outdated(tenant, signal, &changes, now).await?;
+        self.store_outdated(tenant, signal, &changes, now).await?;
+        self.store_zeros(tenant, signal, window, now).await?;
         let added = outdated.iter().filter(|minute| !checkpoints.minutes.contains_key(minute));
-        let minutes = failure.is_none().then(|| checkpoints.minutes.len() + added.count());
-        if let Some((minute, error)) = failure {
-            // The older minutes are probably no better, and each attempt is a scan.
-            self.count_skipped(tenant, signal, outdated.partition_point(|older| *older <= minute), &error);
-        } else {
-            self.store_zeros(tenant, signal, window, now).await?;
-        }
-        let checkpoint = Checkpoint::of_window(now, minutes);
+        let checkpoint = Checkpoint::of_window(now, Some(checkpoints.minutes.len() + added.count()));
         let checkpoints = Checkpoints { windows: [(window, checkpoint)].into(), ..Checkpoints::default() };
         self.write(tenant, checkpoints.to_rows(tenant, signal)).await.map(|()| check)
     }
 
     /// Stores the outdated span statistics of a time range now, because spans that they depend on are about to be deleted.
-    /// Only a minute that exceeds a limit by itself is skipped.
     pub(super) async fn store_spans(
         &self,
         tenant: &Tenant,
@@ -340,20 +333,9 @@ impl StatisticsWriter {
         }
         let window = Window::of(time_unix_nano.start);
         let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
-        let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
-        let mut is_complete = true;
-        while let Some((minute, error)) = self.store_outdated(tenant, signal, &changes, now).await? {
-            if error.kind != QueryErrorKind::Limit {
-                return Err(error);
-            }
-            self.count_skipped(tenant, signal, 1, &error);
-            changes.outdated.retain(|older| *older < minute);
-            is_complete = false;
-        }
-        if is_complete {
-            self.store_zeros(tenant, signal, window, now).await?;
-        }
-        Ok(())
+        let changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
+        self.store_outdated(tenant, signal, &changes, now).await?;
+        self.store_zeros(tenant, signal, window, now).await
     }
 
     /// Stores the missing zeros of a window, and those that its events cause in the next one. The aggregates of all minutes
@@ -410,20 +392,15 @@ impl StatisticsWriter {
         Ok(checkpoints)
     }
 
-    fn count_skipped(&self, tenant: &Tenant, signal: Signal, minutes: usize, error: &QueryError) {
-        warn!(tenant = %tenant.0, signal = signal.name(), minutes, %error, "cannot store service statistics");
-        self.counters.minutes_skipped.fetch_add(minutes as u64, Ordering::Relaxed);
-    }
-
-    /// Stores the aggregates and checkpoints of the outdated minutes, newest first. Stops at a minute that exceeds a query limit
-    /// or the timeout, and returns it.
+    /// Stores the aggregates and checkpoints of the outdated minutes, newest first. Fails if a single minute needs too much memory
+    /// or time, so that the next round tries again.
     async fn store_outdated(
         &self,
         tenant: &Tenant,
         signal: Signal,
         Changes { fingerprints, losses, outdated }: &Changes,
         checked_unix_nano: u64,
-    ) -> Result<Option<(Minute, QueryError)>, QueryError> {
+    ) -> Result<(), QueryError> {
         let mut chunks = Vec::new();
         for of_window in outdated.chunk_by(|a, b| a.window() == b.window()) {
             chunks.extend(of_window.chunks(CHUNK_MINUTES));
@@ -439,10 +416,13 @@ impl StatisticsWriter {
                     return Err(error);
                 }
                 Err(_) if minutes.len() > 1 => chunks.extend(minutes.chunks(minutes.len().div_ceil(2))),
-                Err(error) => return Ok(Some((minutes[0], error))),
+                Err(error) => {
+                    self.counters.minutes_skipped.fetch_add(1, Ordering::Relaxed);
+                    return Err(error);
+                }
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Computes and stores the aggregates of some minutes of one window. Returns their counts.

@@ -169,6 +169,11 @@ pub trait LeafClient: Send + Sync {
         Extensions { traceql: true, logql: self.supports(Feature::LogArrayElements) }
     }
 
+    /// Returns the client of [`ReadState::exhaustive`]; `None` if this one has no limits.
+    fn exhaustive(&self, _timeout: Duration) -> Option<Arc<dyn LeafClient>> {
+        None
+    }
+
     fn replication_factor(&self) -> u32 {
         1
     }
@@ -186,4 +191,13 @@ pub struct ReadState {
     pub leaf_client: Arc<dyn LeafClient>,
     pub limits: Arc<Limits>,
     pub results: Arc<ResultCache>,
+}
+
+impl ReadState {
+    /// Returns the state for work that must cover all rows of its range, however many they are. Only its memory is limited, and
+    /// its time to `timeout` or `query.timeout`, whichever is longer.
+    pub(crate) fn exhaustive(&self, timeout: Duration) -> Self {
+        let leaf_client = self.leaf_client.exhaustive(timeout).unwrap_or_else(|| self.leaf_client.clone());
+        ReadState { leaf_client, ..self.clone() }
+    }
 }

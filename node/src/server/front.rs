@@ -129,13 +129,12 @@ impl Front {
             results: Arc::new(ResultCache::new(config.query.cache_bytes_max)),
         };
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
-        let data = DataAccess {
-            read: ReadState { leaf_client: Arc::new(fan_out.internal()), ..read.clone() },
-            ingest,
-        };
+        let internal = ReadState { leaf_client: Arc::new(fan_out.internal()), ..read.clone() };
+        let data = DataAccess { read: internal.exhaustive(config.query.timeout), ingest: ingest.clone() };
+        let of_rules = DataAccess { read: internal, ingest };
         let local_front = LocalFront { name: config.node.name.clone(), view: view.clone(), readiness };
         let jobs = JobRunner::new(local_front.clone(), peers.clone());
-        let ruler = Ruler::new(config, local_front, data.clone(), receive.clone())?;
+        let ruler = Ruler::new(config, local_front, of_rules, receive.clone())?;
         let statistics = StatisticsWriter {
             data: data.clone(),
             view: view.clone(),

@@ -125,7 +125,7 @@ pub(crate) async fn run(
         end_unix_nano: request.end,
         ..selection(global, signal, &request.query, &request.safeguards)
     };
-    let id = match delete(client, global, rows, &request.safeguards, request.yes).await? {
+    let id = match delete(global, rows, &request.safeguards, request.yes).await? {
         Outcome::Deleted(created) => created.id,
         Outcome::Previewed { next_step } => {
             eprintln!("Nothing was deleted. {next_step}");
@@ -134,7 +134,7 @@ pub(crate) async fn run(
     };
     if request.wait {
         until_erased(client, |status| status.id == id).await?;
-        if !report_orphans(client).await {
+        if !report_remaining_copies(client).await {
             return Ok(ExitCode::from(EXIT_PARTIAL));
         }
     }
@@ -180,8 +180,12 @@ async fn has_other_owner(client: &Client, global: &GlobalOptions, ids: &[u64]) -
     Ok(foreign.is_some())
 }
 
-/// Warns if the object store has objects of lost replicas, which no node erases. Returns whether there are none.
-async fn report_orphans(client: &Client) -> bool {
+/// Names the copies that no node erases. Returns false if the object store has objects of lost replicas.
+async fn report_remaining_copies(client: &Client) -> bool {
+    eprintln!(
+        "note: erasure does not reach backups, the series that recording rules have written, or the old versions that a bucket \
+         keeps"
+    );
     let warning = match client.orphans().await {
         Ok(orphans) if orphans.is_empty() => return true,
         Ok(orphans) => format!(
@@ -208,7 +212,7 @@ pub(crate) async fn rules(
                 is_immediate: *now,
                 ..selection(global, *signal, query, safeguards)
             };
-            match delete(client, global, rows, safeguards, *yes).await? {
+            match delete(global, rows, safeguards, *yes).await? {
                 Outcome::Deleted(CreatedDeletion { id, due_unix_nano }) if global.output == Output::Table => {
                     println!("added retention rule {id}");
                     if let Some(due) = due_unix_nano {
@@ -262,12 +266,13 @@ enum Outcome {
 /// A search never deletes. It reads any text somehow: `user.id:` with an unset variable is a word that the lines of all
 /// users have. The operator confirms its query instead, which has one meaning.
 async fn delete(
-    client: &Client,
     global: &GlobalOptions,
     mut rows: DeleteRows,
     safeguards: &Safeguards,
     is_confirmed: bool,
 ) -> Result<Outcome, ClientError> {
+    // The scans can take long.
+    let client = global.tenant_client(None)?;
     let translated = translate_search(rows.signal, &rows.query)?;
     if let Some(query) = &translated {
         eprintln!("The search translates to: {}", shell_word(query));
@@ -345,7 +350,7 @@ async fn show(
         rows.to_string()
     });
     let has_erased = statuses.iter().any(|status| status.is_request && status.is_erased());
-    let is_incomplete = has_erased && !report_orphans(client).await;
+    let is_incomplete = has_erased && !report_remaining_copies(client).await;
     Ok(if wait && is_incomplete { ExitCode::from(EXIT_PARTIAL) } else { ExitCode::SUCCESS })
 }
 

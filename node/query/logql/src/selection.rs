@@ -24,13 +24,37 @@ impl RecordSelection {
         let Query::Logs(mut query) = super::parse(text, limits.query_length_max)? else {
             return Err(QueryError::bad(r#"expected a log query, such as {service_name="shop"} |= "text""#));
         };
-        // A line that a parser cannot read passes the later label filters. That is no reason to select it, least of all for deletion.
-        if query.stages.iter().any(|stage| !matches!(stage, Stage::Line(_))) && !text.contains(ERROR) {
-            let without_error = Matcher { name: ERROR.to_owned(), op: MatchOp::Equal, value: String::new() };
-            query.stages.push(Stage::Filter(LabelFilter::Matches(without_error)));
-        }
         query.subqueries().iter().try_for_each(|subquery| subquery.result().map(drop))?;
         Ok(RecordSelection(query))
+    }
+
+    /// Same as [`RecordSelection::parse`], but omits the lines with an error unless `text` mentions that label. Such a line can
+    /// pass a filter that its fields would fail, so a deletion takes it only on request.
+    pub fn parse_deletion(text: &str, limits: &Limits) -> Result<Self, QueryError> {
+        let mut selection = RecordSelection::parse(text, limits)?;
+        if selection.leaves_errors_open(text) {
+            let without_error = Matcher { name: ERROR.to_owned(), op: MatchOp::Equal, value: String::new() };
+            selection.0.stages.push(Stage::Filter(LabelFilter::Matches(without_error)));
+        }
+        Ok(selection)
+    }
+
+    /// Returns the query of the lines that [`RecordSelection::parse_deletion`] omits; `None` if there can be none.
+    pub fn query_of_omitted_lines(text: &str, limits: &Limits) -> Result<Option<String>, QueryError> {
+        if !RecordSelection::parse(text, limits)?.leaves_errors_open(text) {
+            return Ok(None);
+        }
+        // A stage can follow neither a comment nor the parentheses around a query.
+        let formatted = super::format_query(text, limits.query_length_max)?;
+        let mut bare = formatted.as_str();
+        while let Some(inner) = bare.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
+            bare = inner.trim();
+        }
+        Ok(Some(format!(r#"{bare} | {ERROR}!="""#)))
+    }
+
+    fn leaves_errors_open(&self, text: &str) -> bool {
+        self.0.stages.iter().any(|stage| !matches!(stage, Stage::Line(_))) && !text.contains(ERROR)
     }
 
     /// Returns selections that together select the same records as `selections`, and are fewer if their queries differ

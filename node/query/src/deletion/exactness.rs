@@ -190,6 +190,7 @@ fn entries_of(store: &TestStore, query: &str) -> Vec<oteld_logql::Entry> {
 async fn deleted_lines_equal_queried_lines_for_every_label_of_a_result() {
     const ALL: &str = r#"{service_name=~".+"}"#;
     let mut names = BTreeSet::new();
+    let mut refusals = 0;
     for seed in 0..60 {
         let random = &Random::from_seed(seed);
         let store = store_of_records(random, Signal::Logs).await;
@@ -199,20 +200,26 @@ async fn deleted_lines_equal_queried_lines_for_every_label_of_a_result() {
         let shown = entry.stream.iter().chain(entry.metadata.iter()).chain(entry.parsed.iter());
         let (name, value) = pick(random, &Vec::from_iter(shown));
         let matcher = format!("{name}{}{value:?}", pick(random, &["=", "!="]));
-        let query = if random.in_range(0..3) == 0 {
+        let mut query = if random.in_range(0..3) == 0 {
             format!(r#"{{service_name=~".+", {matcher}}}"#)
         } else {
             format!("{ALL} {parser} | {matcher}")
         };
-        // The lines that a parser rejects pass every label filter, and are deleted only on request.
-        let filter = if query.contains("__error__") { "" } else { r#"| __error__="""# };
+        let in_parentheses = whole(Signal::Logs, &format!("({query} # a comment)\n) # )"));
+        if of_lines_with_errors(&in_parentheses).unwrap().is_some_and(|omitted| {
+            run(&store, &PreviewRequest(omitted)).iter().any(|preview| preview.rows > 0)
+        }) {
+            refusals += 1;
+            query += pick(random, &[r#" | __error__="""#, " | drop __error__"]);
+        }
         let times =
             |query: &str| BTreeSet::from_iter(entries_of(&store, query).iter().map(|of| of.time_unix_nano));
-        let expected = &times(ALL) - &times(&format!("{query} {filter}"));
+        let expected = &times(ALL) - &times(&query);
         delete(&store, &whole(Signal::Logs, &query)).await;
         assert_eq!(times(ALL), expected, "seed {seed}: {query}");
         names.insert(name.to_string());
     }
+    assert!(refusals > 0);
     assert!(["service_name", "detected_level", "a"].iter().all(|name| names.contains(*name)), "{names:?}");
 }
 

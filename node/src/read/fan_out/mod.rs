@@ -269,6 +269,17 @@ impl LeafClient for FanOut {
         self.view.state().supports(feature)
     }
 
+    fn exhaustive(&self, timeout: Duration) -> Option<Arc<dyn LeafClient>> {
+        let limits = Limits {
+            timeout_ms: self.limits.timeout_ms.max(timeout.as_millis() as u64),
+            series_max: usize::MAX,
+            rows_scanned_max: u64::MAX,
+            bytes_scanned_max: u64::MAX,
+            ..self.limits.clone()
+        };
+        Some(Arc::new(FanOut { limits, ..self.clone() }))
+    }
+
     fn replication_factor(&self) -> u32 {
         self.view.state().replication_factor()
     }

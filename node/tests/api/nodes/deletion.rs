@@ -100,6 +100,21 @@ async fn restrictions_and_ambiguous_times_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn query_must_decide_on_the_lines_that_its_parser_rejects() {
+    let cluster = Cluster::start().await;
+    let truncated = r#"{"user":"ada","text":"cut"#;
+    for line in [r#"{"user":"ada"}"#, truncated, "not JSON"] {
+        assert_eq!(cluster.write_at(now() - HOUR_NANOS, line).await, None);
+    }
+    let delete = |stages: &str| cluster.post_to(&format!(r#"{LOKI} | json | user="ada" {stages}&start=0"#));
+    assert_refused(delete(""), "returns 1 lines").await;
+    assert_accepted(delete(r#"| __error__="""#)).await;
+    assert_eq!(cluster.lines().await, [truncated, "not JSON"].map(str::to_owned).into());
+    assert_accepted(delete("| drop __error__")).await;
+    assert_eq!(cluster.lines().await, ["not JSON".to_owned()].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_single_clock_extends_a_deletion_into_the_future() {
     let cluster = Cluster::start().await;
     for clock in cluster.clocks.iter().chain([&cluster.front_clock]) {
