@@ -194,7 +194,7 @@ test("a write never discards the change of another user", async ({ page, open, s
   await expect(page.getByText("No boards yet")).toBeVisible();
 });
 
-test("an alert on one series of a chart has a preview, and can be edited", async ({ page, open, send }) => {
+test("an alert on one series of a chart has a preview, and can be edited", async ({ page, open, send, tenant }) => {
   const errors = [-30, -30, -20, -10, -10].map((minute) => ({ at: minute * MINUTE, text: "failed", level: "ERROR" }));
   await send.logs([...errors, { text: "fine" }, { text: "fine" }]);
   await open("logs");
@@ -217,6 +217,16 @@ test("an alert on one series of a chart has a preview, and can be edited", async
   await expect(panel(page, "Preview")).toContainText("Would not have fired");
   await button(dialog(page), "Save").click();
   await expect(rows(page, "Rules")).toHaveText([/LogQL · fires after 15 min/]);
+
+  // Another user saves the alert while the dialog is open.
+  await button(page, "Edit Many errors").click();
+  const theirs = { language: "promql", expr: "up > 1", replace: true };
+  const url = new URL("/api/v1/alert-rules/Many errors", page.url()).href;
+  expect((await page.request.put(url, { headers: { "X-Scope-OrgID": tenant }, data: theirs })).status()).toBe(204);
+  await button(dialog(page), "Save").click();
+  await expect(dialog(page)).toContainText("was changed or deleted meanwhile");
+  await page.keyboard.press("Escape");
+
   await button(page, "Delete Many errors").click();
   await button(dialog(page), "Delete").click();
   await expect(page.getByText("This tenant has no rules")).toBeVisible();

@@ -66,7 +66,7 @@ test("several tenants show and filter by tenant, without the pages of one tenant
   await expect(page.getByRole("treeitem").locator(".badge")).toHaveText(["shop", "ads"]);
 });
 
-test("a restricted view reads boards, and charts a service without its statistics", async ({ page, secured }) => {
+test("a restricted view has no boards, and charts a service without its statistics", async ({ page, secured }) => {
   const headers = { ...AS_ADMIN, "X-Scope-OrgID": "shop" };
   await new Sender(secured, headers).trace(1, CHECKOUT);
   const panels = [{ title: "Calls", language: "promql", query: "traces_spanmetrics_calls_total", display: "lines" }];
@@ -85,9 +85,10 @@ test("a restricted view reads boards, and charts a service without its statistic
   await expect(page.getByText("you may read only a part of it")).toBeVisible();
   await expectNoRefusals(page, ["Overview", "Logs", "Traces", "Metrics", "Services", "Boards"]);
 
-  await link(page, "Shop").click();
-  await expect(panel(page, "Calls")).toContainText("The service statistics are hidden");
-  await expect(page.getByRole("button", { name: /Edit panels|Rename|Delete/ })).toHaveCount(0);
+  await expect(page.getByText("a selector hides the saved views and boards")).toBeAttached();
+  await expect(link(page, "Shop")).toHaveCount(0);
+  await page.goto(secured.ui("metrics?q=traces_spanmetrics_calls_total"));
+  await expect(page.getByText("The service statistics are hidden").first()).toBeAttached();
 
   await link(page, "Services").click();
   await link(rows(page, "Services"), "web").click();

@@ -47,6 +47,8 @@ export interface Group {
   lastEvaluation: string;
   /** The front that evaluated the group last; empty before the first evaluation. */
   evaluator: string;
+  /** Identifies the content of an editable rule. */
+  version?: string;
 }
 
 export const ruleGroups = map(get<{ data: { groups: Group[] } }>(`${API}/rules`), ({ data }) => data.groups);
@@ -79,8 +81,9 @@ function rulePath(name: string): string {
   return `/api/v1/alert-rules/${encodeURIComponent(name)}`;
 }
 
-export function putRule(name: string, rule: RuleDefinition, replace: boolean): Promise<void> {
-  return write("PUT", rulePath(name), { ...rule, replace });
+/** Fails with status 409 if the rule does not have the `version` that was edited. */
+export function putRule(name: string, rule: RuleDefinition, replace: boolean, version?: string): Promise<void> {
+  return write("PUT", rulePath(name), { ...rule, replace, version });
 }
 
 export function deleteRule(name: string): Promise<void> {

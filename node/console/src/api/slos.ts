@@ -28,6 +28,8 @@ export interface Slo {
 export interface SloStatus {
   slo: Slo;
   file: string;
+  /** Identifies the content of an editable SLO. */
+  version?: string;
   period_seconds: number;
   /** The severities of its firing alerts. */
   firing: string[];
@@ -43,8 +45,9 @@ export function isEditable({ file }: SloStatus): boolean {
   return file.startsWith("console/");
 }
 
-export function putSlo(slo: Slo, replace: boolean): Promise<void> {
-  return write("PUT", `${API}/${encodeURIComponent(slo.name)}`, { slo, replace });
+/** Fails with status 409 if the SLO does not have the `version` that was edited. */
+export function putSlo(slo: Slo, replace: boolean, version?: string): Promise<void> {
+  return write("PUT", `${API}/${encodeURIComponent(slo.name)}`, { slo, replace, version });
 }
 
 export function deleteSlo(name: string): Promise<void> {

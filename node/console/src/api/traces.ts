@@ -105,9 +105,6 @@ interface TempoTrace {
   spanSets?: { matched: number; spans: TempoSpan[] }[];
 }
 
-/** The service name that a search returns for a trace without a root span. */
-const NO_ROOT = "<root span not yet received>";
-
 /** The number of matching spans per trace that a search returns. */
 export const SPANS_PER_HIT = 100;
 
@@ -144,17 +141,14 @@ function toSpanHit(traceId: string, { spanID: spanId, name = "", ...span }: Temp
 function toTraceHit({ traceID: traceId, spanSets = [], ...trace }: TempoTrace): TraceHit {
   // A span can be in several span sets.
   const spans = new Map(spanSets.flatMap((set) => set.spans).map((span) => [JSON.stringify(span), span]));
-  const hits = [...spans.values()].map((span) => toSpanHit(traceId, span));
-  // The parent that a gateway supplies may never be sent, so the earliest match names a trace without a root.
-  const title = trace.rootServiceName === NO_ROOT ? hits[0] : undefined;
   return {
     traceId,
-    service: title?.service ?? trace.rootServiceName ?? "",
-    operation: title?.name ?? trace.rootTraceName ?? "",
+    service: trace.rootServiceName ?? "",
+    operation: trace.rootTraceName ?? "",
     start: toMillis(BigInt(trace.startTimeUnixNano)),
     durationMs: trace.durationMs ?? 0,
     matchCount: spanSets.reduce((count, set) => count + set.matched - set.spans.length, spans.size),
-    spans: hits,
+    spans: [...spans.values()].map((span) => toSpanHit(traceId, span)),
   };
 }
 
@@ -167,7 +161,14 @@ export function searchTraces(query: string, range: TimeRange, limit: number): Qu
   const q = withStage(query, `select(status, resource.service.name, resource.${TENANT_LABEL})`);
   const { start, end } = inSeconds(range);
   // A search includes the whole second of its end, which must be after its start.
-  const params = { q, start: Math.min(start, end - 2), end: end - 1, limit, spss: SPANS_PER_HIT };
+  const params = {
+    q,
+    start: Math.min(start, end - 2),
+    end: end - 1,
+    limit,
+    spss: SPANS_PER_HIT,
+    name_rootless: "true",
+  };
   return map(get<{ traces: TempoTrace[] }>("/tempo/api/search", params), ({ traces }) => traces.map(toTraceHit));
 }
 

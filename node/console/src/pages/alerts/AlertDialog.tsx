@@ -31,7 +31,15 @@ export function NewAlertDialog({ chart }: { chart: ChartSubject }) {
   return <AlertDialog initial={draftFromChart(chart)} isNew onClose={closeDialog} />;
 }
 
-export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew: boolean; onClose(): void }) {
+interface AlertDialogProps {
+  initial: Draft;
+  isNew: boolean;
+  /** The version of the rule that `initial` stems from. */
+  version?: string;
+  onClose(): void;
+}
+
+export function AlertDialog({ initial, isNew, version, onClose }: AlertDialogProps) {
   const [draft, setDraft] = useState(initial);
   const [seriesQuery, setSeriesQuery] = useState("");
   const [typed, setTyped] = useState<{ text: string; scale: Scale }>();
@@ -56,7 +64,7 @@ export function AlertDialog({ initial, isNew, onClose }: { initial: Draft; isNew
 
   async function submit() {
     const name = checkName(draft.name);
-    await putRule(name, rule, !isNew).catch((error: Error) => {
+    await putRule(name, rule, !isNew, version).catch((error: Error) => {
       throw statusOf(error) === 409 && isNew ? new Error(`The alert “${name}” exists. Choose another name.`) : error;
     });
     if (!isNew) return;

@@ -16,7 +16,7 @@ import type { RuleRow } from "./rows";
 const BUILT_IN_EXPRESSION = "anomalies()";
 
 /** Kept outside of the rows, whose order changes with the states of the rules. */
-const task = signal<{ kind: "edit" | "delete"; rule: Rule } | undefined>(undefined);
+const task = signal<{ kind: "edit" | "delete"; rule: Rule; version?: string } | undefined>(undefined);
 const close = () => void (task.value = undefined);
 
 export const QUERY_COLUMN: Column<RuleRow> = {
@@ -45,7 +45,11 @@ function RuleActions({ group, rule }: RuleRow) {
   return (
     <div class="icon-row">
       {draftFromRule(rule) && (
-        <IconButton icon="edit" label={`Edit ${rule.name}`} onClick={() => (task.value = { kind: "edit", rule })} />
+        <IconButton
+          icon="edit"
+          label={`Edit ${rule.name}`}
+          onClick={() => (task.value = { kind: "edit", rule, version: group.version })}
+        />
       )}
       <IconButton icon="trash" label={`Delete ${rule.name}`} onClick={() => (task.value = { kind: "delete", rule })} />
     </div>
@@ -55,9 +59,9 @@ function RuleActions({ group, rule }: RuleRow) {
 export function RuleDialogs() {
   useEffect(() => close, []);
   if (!task.value) return null;
-  const { kind, rule } = task.value;
+  const { kind, rule, version } = task.value;
   const draft = draftFromRule(rule);
-  if (kind === "edit" && draft) return <AlertDialog initial={draft} isNew={false} onClose={close} />;
+  if (kind === "edit" && draft) return <AlertDialog initial={draft} isNew={false} version={version} onClose={close} />;
   return (
     <FormDialog title="Delete the alert" action="Delete" onSubmit={() => deleteRule(rule.name)} onClose={close}>
       <p>

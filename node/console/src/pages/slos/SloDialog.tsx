@@ -33,7 +33,7 @@ export function AddSloButton({ service }: { service?: string }) {
 }
 
 /** An SLO without a name is new. */
-export function SloDialog({ initial, onClose }: { initial: Slo; onClose(): void }) {
+export function SloDialog({ initial, version, onClose }: { initial: Slo; version?: string; onClose(): void }) {
   const isNew = initial.name === "";
   const [draft, setDraft] = useState(draftOf(initial));
   const [typedName, setTypedName] = useState(isNew ? undefined : initial.name);
@@ -45,7 +45,7 @@ export function SloDialog({ initial, onClose }: { initial: Slo; onClose(): void 
 
   async function submit() {
     const slo = toSlo(checkName(name), draft);
-    await putSlo(slo, !isNew);
+    await putSlo(slo, !isNew, version);
     navigate(pageLink("slos", { name: slo.name }));
   }
   const allowed = 1 - Number(draft.objective) / 100;

@@ -36,7 +36,7 @@ import { SloDialog } from "./SloDialog";
 const CHART_PIXELS = 180;
 
 export function SloPage({ name, result }: { name: string; result: QueryState<SloStatus[]> }) {
-  const [task, setTask] = useState<{ kind: "edit" | "delete"; slo: Slo }>();
+  const [task, setTask] = useState<{ kind: "edit" | "delete"; slo: Slo; version?: string }>();
   const close = () => setTask(undefined);
   const status = result.data?.find(({ slo }) => slo.name === name);
 
@@ -64,7 +64,7 @@ export function SloPage({ name, result }: { name: string; result: QueryState<Slo
                 <IconButton
                   icon="edit"
                   label={`Edit ${name}`}
-                  onClick={() => setTask({ kind: "edit", slo: status.slo })}
+                  onClick={() => setTask({ kind: "edit", slo: status.slo, version: status.version })}
                 />
                 <IconButton
                   icon="trash"
@@ -81,7 +81,7 @@ export function SloPage({ name, result }: { name: string; result: QueryState<Slo
       <Result of={result}>
         {() => (status ? <Details status={status} /> : !result.isLoading && <Empty title="No SLO has this name" />)}
       </Result>
-      {task?.kind === "edit" && <SloDialog initial={task.slo} onClose={close} />}
+      {task?.kind === "edit" && <SloDialog initial={task.slo} version={task.version} onClose={close} />}
       {task?.kind === "delete" && (
         <FormDialog title="Delete the SLO" action="Delete" onSubmit={remove} onClose={close}>
           <p>
