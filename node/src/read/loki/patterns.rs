@@ -17,20 +17,17 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 const SAMPLE_BYTES: usize = 160;
 
 pub(super) async fn patterns(parameters: Parameters) -> Result<Response, LokiError> {
+    let state = &parameters.state;
     let text = parameters.query()?;
     let times = parameters.times(QUERY_SINCE_NANOS)?;
     let limit = parameters.limit_or(DEFAULT_LIMIT)?;
     // The response has whole seconds.
     let step_nanos = parameters.step_nanos(&times)?.next_multiple_of(SECOND_NANOS);
-    let limits = parameters.state.limits.clone();
-    let request = parameters
-        .state
-        .env
-        .tasks
-        .blocking(move || PatternsRequest::new(&text, times, step_nanos, &limits))
-        .await?;
+    let limits = state.limits.clone();
+    let request =
+        state.env.tasks.blocking(move || PatternsRequest::new(&text, times, step_nanos, &limits)).await?;
     let QueryOutcome { value, mut incomplete, budget, .. } =
-        run_merged(&parameters.state, &parameters.tenant, request).await?;
+        run_merged(state, &parameters.tenant, request).await?;
     if value.unclassified > 0 {
         let count = value.unclassified;
         incomplete.push(format!(
@@ -47,7 +44,7 @@ pub(super) async fn patterns(parameters: Parameters) -> Result<Response, LokiErr
         body["data"] = data;
         respond::top_level(body, incomplete)
     };
-    parameters.state.env.tasks.blocking(render).await
+    state.env.tasks.blocking(render).await
 }
 
 fn to_json(Pattern { pattern, level, counts }: Pattern) -> Value {
