@@ -6,9 +6,8 @@ use oteld_columnar::column::Scalar;
 use oteld_columnar::column::canonical::value_bytes;
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
 use oteld_columnar::page::{LogCells, LogKey, RecordBuilder, Records};
-use oteld_types::policy::Redactor;
 use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::attributes::id;
 use super::columns::{Columns, ROW_BYTES, WireValue};
@@ -21,44 +20,13 @@ use crate::identity::{FINGERPRINT_BYTES, Fingerprint, Notes};
 /// The bits of an imported record's ordinal that hold its position. The others hold a hash of its content.
 const IMPORT_INDEX_BITS: u32 = 10;
 
-/// The strings and values of a log record, as they are in the request.
-#[derive(Default)]
-struct SentFields<'m> {
-    severity_text: &'m [u8],
-    event_name: &'m [u8],
-    body: &'m [u8],
-    /// From the value of the first attribute to the end of the last.
-    attributes: &'m [u8],
-}
-
-impl SentFields<'_> {
-    /// Hashes all fields of the record, without copying them. Encoders differ in the order of a record's fields and in the
-    /// empty ones that they write, so neither matters. Ids derive from the result, which must never change.
-    fn hash(&self, record: &LogCells, seed: u64) -> u64 {
-        let trace_id = u128::from_le_bytes(record.trace_id);
-        let fields = [
-            record.time_unix_nano,
-            record.observed_time_unix_nano,
-            record.severity_number.into(),
-            u64::from(record.dropped_attributes_count) << 32 | u64::from(record.flags),
-            trace_id as u64,
-            (trace_id >> 64) as u64,
-            u64::from_le_bytes(record.span_id),
-            xxh3_64(self.severity_text),
-            xxh3_64(self.event_name),
-            xxh3_64(self.body),
-            xxh3_64(self.attributes),
-        ];
-        xxh3_64_with_seed(fields.map(u64::to_le_bytes).as_flattened(), seed)
-    }
-}
-
 /// Decodes an `ExportLogsServiceRequest`. A row's ordinal is the index of its record in the request, unless the record
 /// has a timestamp and a [`UID_ATTRIBUTE`]. Its key then does not depend on the request.
 pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Result<Records, DecodeError> {
     let mut columns = decoder.columns(Signal::Logs, reader.remaining().len())?;
     let mut record = LogCells::default();
     let mut fingerprints = Vec::new();
+    let mut fields = Vec::new();
     let mut block = 0;
     let mut ordinal = 0;
     while let Some(key) = reader.key()? {
@@ -73,16 +41,18 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             }
             for item in items {
                 let decoded = decoder.log_record(&mut columns, &mut record, item);
-                if let Some(sent) = decoder.isolate(decoded, item, ITEM)?.flatten() {
+                if decoder.isolate(decoded, item, ITEM)? == Some(true) {
                     decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
                     let builder = &mut columns.builder;
+                    fields.clear();
+                    builder.put_log(&mut fields, &record);
                     let times_unix_nano = [record.time_unix_nano, record.observed_time_unix_nano];
-                    let has_uid = times_unix_nano != [0; 2] && uid(builder, &record).is_some();
-                    // The salt keeps readers of the files from testing guesses of a redacted value. An import must
-                    // recognize its records under any rules.
-                    let salt = decoder.redactor.filter(|_| !has_uid).map_or(0, Redactor::fingerprint);
-                    let hash = sent.hash(&record, stream.id.0 as u64 ^ salt);
-                    let fingerprint = Fingerprint { block, hash, times_unix_nano, has_uid };
+                    let fingerprint = Fingerprint {
+                        block,
+                        hash: xxh3_64_with_seed(&fields, stream.id.0 as u64),
+                        times_unix_nano,
+                        has_uid: times_unix_nano != [0; 2] && uid(builder, &record).is_some(),
+                    };
                     decoder.identify(builder, stream.id, &mut record, &fingerprint, ordinal);
                     builder.push_log(&stream, &record);
                     fingerprints.push(fingerprint);
@@ -191,19 +161,17 @@ impl Decoder<'_> {
         Ok(false)
     }
 
-    /// Replaces `record`, whose list of attributes is reused. Returns `None` if the record was rejected.
+    /// Replaces `record`, whose list of attributes is reused. Returns false if the record was rejected.
     fn log_record<'m>(
         &mut self,
         columns: &mut Columns<'m>,
         record: &mut LogCells,
         message: Reader<'m>,
-    ) -> Result<Option<SentFields<'m>>, DecodeError> {
+    ) -> Result<bool, DecodeError> {
         let mut reader = message;
         record.attributes.clear();
         *record = LogCells { attributes: std::mem::take(&mut record.attributes), ..LogCells::default() };
         let mut body = WireValue::default();
-        let mut sent = SentFields::default();
-        let mut from_first_attribute = None;
         let mut severity = 0;
         let mut trace_id = Some([0; 16]);
         let mut span_id = Some([0; 8]);
@@ -211,29 +179,15 @@ impl Decoder<'_> {
             match key.number {
                 1 => record.time_unix_nano = reader.fixed64(key)?,
                 2 => severity = reader.int32(key)?,
-                3 => {
-                    sent.severity_text = reader.bytes(key)?;
-                    record.severity_text = self.add_utf8(&mut columns.builder, sent.severity_text)?;
-                }
-                5 => {
-                    let value = reader.message(key)?;
-                    sent.body = value.remaining();
-                    self.merge_value(&mut body, value)?;
-                }
-                6 => {
-                    let rest = *from_first_attribute.get_or_insert(reader.remaining());
-                    self.add_key_value(columns, &mut record.attributes, reader.message(key)?)?;
-                    sent.attributes = &rest[..rest.len() - reader.remaining().len()];
-                }
+                3 => record.severity_text = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
+                5 => self.merge_value(&mut body, reader.message(key)?)?,
+                6 => self.add_key_value(columns, &mut record.attributes, reader.message(key)?)?,
                 7 => record.dropped_attributes_count = reader.uint32(key)?,
                 8 => record.flags = reader.fixed32(key)?,
                 9 => trace_id = id(reader.bytes(key)?),
                 10 => span_id = id(reader.bytes(key)?),
                 11 => record.observed_time_unix_nano = reader.fixed64(key)?,
-                12 => {
-                    sent.event_name = reader.bytes(key)?;
-                    record.event_name = self.add_utf8(&mut columns.builder, sent.event_name)?;
-                }
+                12 => record.event_name = self.add_utf8(&mut columns.builder, reader.bytes(key)?)?,
                 _ => reader.skip(key)?,
             }
         }
@@ -252,9 +206,7 @@ impl Decoder<'_> {
                 self.rejects.add(reason, 0, columns.builder.text(record.event_name));
             }
         }
-        let is_empty = columns.builder.value(record.body) == Scalar::EMPTY;
-        let is_rejected = is_empty && self.reject_unknown_record(message)?;
-        Ok((!is_rejected).then_some(sent))
+        Ok(columns.builder.value(record.body) != Scalar::EMPTY || !self.reject_unknown_record(message)?)
     }
 }
 

@@ -27,7 +27,7 @@ const OBSERVED: usize = 1;
 pub(crate) struct Fingerprint {
     /// Equal for the records of one block.
     pub(crate) block: u64,
-    /// A hash of the stream and of all fields, before redaction.
+    /// A hash of the stream and of all fields.
     pub(crate) hash: u64,
     /// The event time and the observed time; 0 if missing.
     pub(crate) times_unix_nano: [u64; 2],
