@@ -74,11 +74,12 @@ fn upstream_json_examples_match_their_protobuf_form() {
     }
 }
 
-/// Returns whether `text` violates the grammar of JSON, other than by invalid UTF-8 or a control character in a string.
+/// Returns whether `text` violates the grammar of JSON, other than by what the lexer tolerates in a string.
 /// `1E400` does not, although serde_json cannot represent it.
 fn is_malformed(text: &[u8]) -> bool {
     let parsed = serde_json::from_str::<serde::de::IgnoredAny>(&String::from_utf8_lossy(text));
-    parsed.is_err_and(|error| !error.to_string().starts_with("control character"))
+    let tolerated = ["control character", "invalid escape"];
+    parsed.is_err_and(|error| !tolerated.iter().any(|start| error.to_string().starts_with(start)))
 }
 
 proptest! {
