@@ -21,7 +21,7 @@ pub(super) enum LineError {
     NotAnObject,
     #[error("the file ends within the JSON object that starts here")]
     UnclosedObject,
-    #[error("a quote in this line is not closed; close it, or pass --format text")]
+    #[error("a quote in this line is not closed; close it, or double it within a quoted cell")]
     UnclosedQuote,
     #[error(
         "the row has {cells} cells, but the header has {columns}; quote the cells that contain the separator"
