@@ -14,7 +14,7 @@ use oteld_query_foundation::{LeafContext, QueryError};
 
 use super::super::labels::Labels;
 use super::super::leaf::event_times;
-use super::super::model::doubts::Doubt;
+use super::super::model::doubts::{Doubt, keeps_decreasing};
 use super::super::model::instants::millis;
 use super::super::model::newcomers::Newcomer;
 use super::super::model::{each_lane, is_delta};
@@ -186,6 +186,11 @@ impl History {
                 let mut parts =
                     Parts::default().extract_owned(names, lane, &is_selected, &selector.windows, memory)?;
                 memory.add(2 * parts.iter().map(|(_, series)| series.heap_bytes()).sum::<usize>())?;
+                let is_mixed = selector.is_counter
+                    && parts.iter().any(|(part, series)| {
+                        is_counter(self.series.metric.kind, *part) && keeps_decreasing(&lane.context, series)
+                    });
+                doubts.extend(is_mixed.then_some((selector.windows.last_ms, Doubt::MixedWriters)));
                 // As in a block.
                 parts.iter_mut().for_each(|(_, series)| series.births.append(&mut series.marks));
                 raw_lanes.push((lane.writers.to_vec(), parts));

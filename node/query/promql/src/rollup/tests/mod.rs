@@ -1,5 +1,6 @@
 //! Compares results from rollups with those from raw points.
 
+mod aligned;
 mod lifecycle;
 
 use std::collections::BTreeMap;
@@ -38,9 +39,6 @@ const KINDS: [MetricKind; 9] = [
     MetricKind::ExponentialHistogram { temporality: DELTA },
     MetricKind::Summary,
 ];
-const EXACT_FUNCTIONS: &str = "rate increase delta irate idelta resets changes avg_over_time min_over_time \
-    max_over_time sum_over_time count_over_time stdvar_over_time first_over_time last_over_time present_over_time \
-    ts_of_first_over_time ts_of_last_over_time";
 
 fn nanos(time_ms: i64) -> u64 {
     time_ms as u64 * 1_000_000
@@ -55,28 +53,6 @@ fn point(time_ms: i64, start_ms: i64, value: PointValue) -> Point {
 fn rows(kind: MetricKind, points: impl IntoIterator<Item = Point>) -> Rows {
     let series = own_series(&Tenant::default(), "", ("m", "", kind), [("job", "a")]);
     Rows::Metrics(points.into_iter().map(|point| MetricRow { series: series.clone(), point }).collect())
-}
-
-/// Same as [`rows`], but adds an instance id if the sender would otherwise count as two replicas, as it does if it restarts just
-/// before a long pause. The lanes of replicas depend on the range, so `concurrent_writers_stay_apart_in_rollups` compares their sum.
-fn rows_of_one_writer(kind: MetricKind, points: Vec<Point>) -> Rows {
-    let mut rows = rows(kind, points);
-    let mut set = RowSet::default();
-    set.add(&Tenant::default(), Shard(0), rows.clone());
-    let end_ms = START_MS + 48 * HOUR_MS;
-    let query = "count by (otel_stream) (last_over_time({__name__=~'m.*'}[2d]))";
-    let lanes = numbers(&execute(&set, plan(query, end_ms, end_ms, HOUR_MS))).len();
-    if let Rows::Metrics(rows) = &mut rows
-        && lanes > 1
-    {
-        let attributes = Attributes::from_iter([("service.instance.id", "i")]);
-        let resource = Arc::new(Resource { attributes, ..Resource::default() });
-        let Series { scope, metric, attributes, .. } = Series::clone(&rows[0].series);
-        let id = identity::series_id(&Tenant::default(), &resource, &scope, &metric, &attributes);
-        let series = Arc::new(Series { id, resource, scope, metric, attributes });
-        rows.iter_mut().for_each(|row| row.series = series.clone());
-    }
-    rows
 }
 
 /// Generates points with restarts, gaps, stale markers, special values and samples on the edges of buckets.
@@ -259,9 +235,12 @@ fn assert_close(found: &QueryOutput, expected: &QueryOutput, tolerance: f64, que
     let expected = numbers(expected);
     assert_eq!(Vec::from_iter(found.keys()), Vec::from_iter(expected.keys()), "{query}");
     for ((key, found), expected) in found.iter().zip(expected.values()) {
-        let is_close = (found - expected).abs() <= tolerance * expected.abs().max(1e-3);
-        assert!(is_close || !is_change(*found, *expected), "{query}: {key}: {found} is not {expected}");
+        assert!(is_close(*found, *expected, tolerance), "{query}: {key}: {found} is not {expected}");
     }
+}
+
+fn is_close(found: f64, expected: f64, tolerance: f64) -> bool {
+    (found - expected).abs() <= tolerance * expected.abs().max(1e-3) || !is_change(found, expected)
 }
 
 /// Three replicas without an id report a gauge across midnight. Each begins to export a counter at a time of its own.
@@ -296,39 +275,6 @@ fn rollups_have_the_gauges_and_first_errors_of_replicas() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-
-    #[test]
-    fn aligned_queries_have_the_same_result_as_on_raw_points(seed: u64, kind in proptest::sample::select(&KINDS[..])) {
-        let random = &Random::from_seed(seed);
-        let resolution = pick(random, &Resolution::ALL);
-        let points = random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS);
-        let set = rolled_up(rows_of_one_writer(kind, points), resolution);
-        let buckets = |range: Range<u64>| resolution.millis() * random.in_range(range) as i64;
-        let selector = "label_replace(X, 'name', '', '', '')";
-        let names: &[&str] = if kind.is_scalar() { &["m(_total)?"] } else { &["m(_bucket)?", "m_sum", "m_count"] };
-        for function in EXACT_FUNCTIONS.split_whitespace().chain([""]) {
-            let name = pick(random, names);
-            let range_ms = buckets(1..4);
-            let step_ms = buckets(1..4);
-            let inner = match function {
-                "" => format!("{{__name__=~'{name}'}}"),
-                _ => format!("{function}({{__name__=~'{name}'}}[{range_ms}ms])"),
-            };
-            let query = pick(random, &[selector, "sum by (le) (X)"]).replace('X', &inner);
-            let start_ms = START_MS + 21 * HOUR_MS + buckets(0..(4 * HOUR_MS / resolution.millis()) as u64);
-            let raw = plan(&query, start_ms, start_ms + step_ms * random.in_range(0..30) as i64, step_ms);
-            let found = execute(&set, with_rollups(raw.clone(), resolution, pick(random, &[11, 12, 13, 24])));
-            prop_assert!(!found.warnings.contains(APPROXIMATE));
-            let expected = execute(&set, raw);
-            assert_close(&found, &expected, 1e-9, &query);
-            // Blocks do not record which resets the start times left unexplained, nor which start times were not believed.
-            let notes = |mut output: QueryOutput| {
-                output.warnings.retain(|warning| !warning.contains("keeps decreasing") && !warning.contains("its value continues"));
-                (output.warnings, output.infos)
-            };
-            prop_assert_eq!(notes(found), notes(expected), "{}", query);
-        }
-    }
 
     /// Either replica can be down for some minutes around midnight, or around the end of the rollups.
     #[test]
