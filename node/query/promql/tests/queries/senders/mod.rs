@@ -8,7 +8,6 @@ mod prometheus;
 
 use oteld_promql::{Data, QueryOutput, Sample};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use self::generate::{END, FAILURES_AT_ONCE, FAST_SHARE, Gateways, Naming, Process, Scenario, Style};
 use crate::world::{START, World};
@@ -130,7 +129,10 @@ fn check(scenario: &Scenario, world: &World, now: f64, until: f64) -> Result<(),
 
 fn describe(scenario: &Scenario) -> String {
     let Scenario { naming, style, gateways, deployment, replicas, interval, .. } = scenario;
-    format!("{naming:?} {style:?} {gateways:?} {deployment:?} {replicas} replicas every {interval} s")
+    let starts = Vec::from_iter(scenario.processes.iter().map(|process| process.start));
+    format!(
+        "{naming:?} {style:?} {gateways:?} {deployment:?} {replicas} replicas every {interval} s from {starts:?}"
+    )
 }
 
 fn check_truth(seed: u64) -> Result<(), TestCaseError> {
@@ -151,7 +153,23 @@ fn check_truth(seed: u64) -> Result<(), TestCaseError> {
         .map_err(|error| TestCaseError::fail(format!("{}: {error}", describe(&scenario))))
 }
 
-fn check_steps(seed: u64) -> Result<(), TestCaseError> {
+/// Returns whether a step meets the limit "rates around the start or end of a process or counter can depend on the range".
+fn rate_depends_on_range(scenario: &Scenario, query: &str, now: f64) -> bool {
+    let has_skewed_clock = scenario.style == Style::StartInMicroseconds;
+    let is_behind_gateways = scenario.gateways != Gateways::Transparent;
+    let mut edges = scenario.processes.iter().flat_map(|process| {
+        let first =
+            if query == FAILURES { scenario.first_failure(process) } else { Some(process.exports[0].0) };
+        first.into_iter().chain((has_skewed_clock && scenario.has_equal_replicas()).then(|| process.last()))
+    });
+    let around = now - RANGE - 3.0 * scenario.interval..=now;
+    (is_behind_gateways || has_skewed_clock || scenario.has_equal_replicas())
+        && query.contains('[')
+        && edges.any(|time| around.contains(&time))
+}
+
+/// Compares instant queries with the steps of range queries, unless they are `exempt`.
+fn check_steps(seed: u64, exempt: fn(&Scenario, &str, f64) -> bool) -> Result<(), TestCaseError> {
     let scenario = Scenario::generate(seed);
     let world = scenario.world(END);
     // Without a start time, the first interval of a process reaches back to its predecessor only if the query reads that.
@@ -165,7 +183,7 @@ fn check_steps(seed: u64) -> Result<(), TestCaseError> {
     for query in [INCREASE, GAUGE, FAILURES, "sum(rate(requests_total[2m]))"].into_iter().chain(total) {
         let output = world.range(query, 20, END as i64, 89).expect(query);
         let Data::Matrix(matrix) = output.data else { panic!("{query} is a matrix") };
-        for now in (20..=END as i64).step_by(89) {
+        for now in (20..=END as i64).step_by(89).filter(|now| !exempt(&scenario, query, *now as f64)) {
             let step = matrix
                 .iter()
                 .flat_map(|series| &series.samples)
@@ -184,18 +202,11 @@ fn check_steps(seed: u64) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// The seed is fixed unless `PROPTEST_RNG_SEED` is set, because one scenario in a few thousand meets a documented limit of the model.
-fn config() -> ProptestConfig {
-    let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(2) } else { default.rng_seed };
-    ProptestConfig { cases: default.cases / 2, rng_seed, ..default }
-}
-
 /// In these scenarios, a process is behind gateways, and restarts or changes its gateway near the end of a range.
 #[test]
 fn gateways_are_merged_in_short_ranges_too() {
     for seed in [1288, 2066, 3730, 4673] {
-        check_steps(seed).unwrap();
+        check_steps(seed, |_, _, _| false).unwrap();
     }
 }
 
@@ -205,6 +216,14 @@ fn a_new_replica_takes_no_lane_of_a_running_one() {
     check_truth(16_597_888_475_448_012_189).unwrap();
 }
 
+/// Three replicas without an id take turns in the stream of each gateway.
+#[test]
+fn gateways_are_noticed_among_replicas_with_equal_resources() {
+    for seed in [1334, 5489] {
+        check_truth(seed).unwrap();
+    }
+}
+
 /// An export is retried through a gateway that has not seen the counter `failures` before.
 #[test]
 fn first_errors_count_once_behind_gateways() {
@@ -212,7 +231,7 @@ fn first_errors_count_once_behind_gateways() {
 }
 
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 2))]
 
     #[test]
     fn answers_are_near_the_truth_or_warn(seed: u64) {
@@ -221,6 +240,6 @@ proptest! {
 
     #[test]
     fn an_instant_query_equals_its_step_of_a_range_query(seed: u64) {
-        check_steps(seed)?;
+        check_steps(seed, rate_depends_on_range)?;
     }
 }
