@@ -155,7 +155,7 @@ fn a_sender_with_a_start_time_for_each_series_is_believed() {
 }
 
 #[test]
-fn an_alert_does_not_see_the_only_point_of_a_huge_old_total() {
+fn a_single_huge_first_value_is_no_increase() {
     for (count, expected) in [(50_000_000, "{} 0"), (50_000, "{} 50000")] {
         let mut world = service();
         add_goroutines(&mut world, 0..=10);
@@ -201,7 +201,7 @@ fn the_first_errors_count_if_exports_are_rare() {
 }
 
 #[test]
-fn a_large_amount_at_the_start_of_a_process_counts_unless_it_keeps_rising() {
+fn a_large_amount_at_startup_counts_unless_it_keeps_rising() {
     for (pace, counts) in [(0, true), (100, false)] {
         let mut world = service();
         add_payments(&mut world, "failed", exports(540.5, 11..=20, |minute| 5_000_000 + pace * minute));
