@@ -404,17 +404,23 @@ async fn statistics_follow_deletions_and_lifts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_and_deletions_cover_more_rows_than_a_query_may_scan() {
     let dir = TempDir::new().unwrap();
-    let settings = ["statistics.interval=1s", "query.rows_scanned_max=1000"];
+    let settings = ["statistics.interval=1s", "query.rows_scanned_max=5000"];
     let (_node, front) = single_node(&dir.path().join("node"), &settings).await;
     let start = now() - 8 * HOUR;
     for (service, trace) in [("a", 1), ("b", 2)] {
-        front.store(&spans(service, trace, (1..=2000).map(|id| (id, start))), Way::Grpc).await;
+        let mut export = spans(service, trace, (1..=6000).map(|id| (id, start)));
+        let Export::Traces(request) = &mut export else { unreachable!() };
+        // With one name, the statistics have few enough points to be queried.
+        for span in &mut request.resource_spans[0].scope_spans[0].spans {
+            span.name = "run".to_owned();
+        }
+        front.store(&export, Way::Grpc).await;
     }
     let (_, refusal) = front.ctl("query traceql {}|count()>0 --start 12h");
-    assert!(refusal.contains("1000 rows scanned"), "{refusal}");
-    until_span_count(&front, 4000.0).await;
-    front.expect_ctl(r#"delete traces {resource.service.name="a"} --yes"#, 0, &["2000 spans"]);
-    until_span_count(&front, 2000.0).await;
+    assert!(refusal.contains("5000 rows scanned"), "{refusal}");
+    until_span_count(&front, 12_000.0).await;
+    front.expect_ctl(r#"delete traces {resource.service.name="a"} --yes"#, 0, &["6000 spans"]);
+    until_span_count(&front, 6000.0).await;
 }
 
 async fn until_span_count(front: &Front, expected: f64) {
