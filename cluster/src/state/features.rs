@@ -48,8 +48,6 @@ pub enum Feature {
     ContentIdentity,
     /// Enables the entity references of resources, which the previous release would drop in a flush.
     EntityRefs,
-    /// Enables the rule groups with several tenants.
-    MultiTenantQueries,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -66,7 +64,6 @@ impl Feature {
             | Feature::LogArrayElements
             | Feature::ContentIdentity
             | Feature::EntityRefs => 3,
-            Feature::MultiTenantQueries => 2,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

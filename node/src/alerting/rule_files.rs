@@ -36,8 +36,7 @@ impl Gatherer {
         let tenant = check_tenant(&tenant)?;
         let language = language.map(|name| name.parse::<oteld_rules::Language>()).transpose();
         let language = language.map_err(|error| AdminError::Invalid(error.to_string()))?;
-        let may_federate = self.meta.state().supports(Feature::MultiTenantQueries);
-        let mut files = self.env.tasks.blocking(move || compile(load, language, may_federate)).await?;
+        let mut files = self.env.tasks.blocking(move || compile(load, language)).await?;
         let state = self.latest_state().await?;
         check_features(&files, &state)?;
         let of_tenant = state.rule_files.iter().filter(|((owner, _), _)| *owner == tenant);
@@ -146,7 +145,6 @@ fn are_unrelated(old: &[u8], new: &[u8]) -> bool {
 fn compile(
     files: BTreeMap<String, String>,
     language: Option<Language>,
-    may_federate: bool,
 ) -> Result<BTreeMap<String, Option<Bytes>>, AdminError> {
     let mut compiled = BTreeMap::new();
     let mut errors = Vec::new();
@@ -154,10 +152,8 @@ fn compile(
         match oteld_rules::parse(&text, language) {
             Ok(file) => {
                 for group in file.groups.iter().filter(|group| !group.source_tenants.is_empty()) {
-                    let problem = match parse_tenants(group.source_tenants.iter().map(String::as_str)) {
-                        Ok(_) if may_federate => continue,
-                        Ok(_) => "all nodes must be upgraded first".to_owned(),
-                        Err(error) => error.to_string(),
+                    let Err(problem) = parse_tenants(group.source_tenants.iter().map(String::as_str)) else {
+                        continue;
                     };
                     errors
                         .push(format!("{name}: group {:?}: invalid `source_tenants`: {problem}", group.name));
