@@ -49,7 +49,7 @@ impl SeriesSelection {
         if self.matchers.references(STREAM_LABEL) {
             return Err(QueryError::bad(format!(
                 "`{STREAM_LABEL}` is not stored, and depends on the range of a query; add the attribute that it names to \
-                 `query.promoted_attributes` and match that label, or remove the matcher to select all streams"
+                 `query.promote_resource_attributes` and match that label, or remove the matcher to select all streams"
             )));
         }
         if self.matchers.references(TENANT_LABEL) {
