@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn archived_objects_are_kept_apart_from_the_faults_that_the_previous_release_reads() {
+    fn archived_objects_are_stored_apart_from_other_faults() {
         let faults = [("a", ObjectFault::Archived), ("b", ObjectFault::Missing)];
         let faults = BTreeMap::from(faults.map(|(name, fault)| (name.to_owned(), fault)));
         let mut written = manifest();

@@ -228,7 +228,7 @@ async fn erasure_waits_for_pinned_files_and_repeats_for_late_rows() {
 }
 
 #[tokio::test]
-async fn erased_rows_do_not_return_to_the_wal_in_the_batch_of_other_rows() {
+async fn erased_rows_do_not_return_to_the_wal_beside_others() {
     let mut world = World::new(7203);
     let store = world.open().await;
     let mut tombstones = Tombstones::default();
