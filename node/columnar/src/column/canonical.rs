@@ -294,7 +294,7 @@ fn read_string(reader: &mut Reader<'_>, recent: &mut RecentStrings) -> Result<Ar
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
     let len = u32::try_from(len).expect("requests are far smaller than 4 GiB");
-    out.extend(len.to_be_bytes());
+    out.extend_from_slice(&len.to_be_bytes());
 }
 
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -107,7 +107,8 @@ impl Scan for RowSet {
         select: &mut dyn SelectSeries,
         visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        let mut all: BTreeMap<SeriesId, (Arc<Series>, BTreeMap<(u64, u64), Point>)> = BTreeMap::new();
+        type PointsByKey = BTreeMap<(u64, u64), Point>;
+        let mut all: BTreeMap<SeriesId, (Arc<Series>, PointsByKey)> = BTreeMap::new();
         for row in self.points(scope) {
             let entry = all.entry(row.series.id).or_insert_with(|| (row.series.clone(), BTreeMap::new()));
             let key = (row.point.time_unix_nano, delta_amount(row.series.metric.kind, &row.point));

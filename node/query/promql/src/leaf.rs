@@ -21,7 +21,7 @@ use super::model::doubts::{Doubt, keeps_decreasing, rollup_keeps_decreasing};
 use super::model::ha_counters;
 use super::model::instants::millis;
 use super::model::writers::Extent;
-use super::model::{Lane, each_lane, is_delta, with_margin};
+use super::model::{Lane, each_lane, with_margin};
 use super::promotion::Promotion;
 use super::rollup::{self, Access, Histories, History, RollupSpan};
 use super::samples::{PART_LABELS, Parts};
@@ -183,7 +183,7 @@ impl SelectSeries for ScanFilter<'_, '_> {
         let is_distribution = !metric.kind.is_scalar();
         let is_match = matcher.families.matches(metric);
         matcher.matched_distributions |= is_match && is_distribution;
-        let is_delta = is_delta(metric.kind);
+        let is_delta = metric.kind.is_delta();
         matcher.matched_deltas |= is_match && is_delta;
         is_match && is_distribution == self.is_for_distributions && self.is_for_deltas != Some(!is_delta)
     }

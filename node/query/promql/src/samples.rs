@@ -11,7 +11,7 @@ use oteld_query_foundation::QueryError;
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::merge::insert_marker;
 use super::model::instants::{Instant, Instants, millis};
-use super::model::{Lane, is_delta, is_monotonic};
+use super::model::{Lane, is_monotonic};
 use super::native::NativeHistogram;
 use super::number::format_float;
 use super::translate::family_name;
@@ -187,7 +187,7 @@ pub(crate) fn extract_scalars(
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
     let found = &lane.points;
-    series.reset(is_delta(found.series.metric.kind));
+    series.reset(found.series.metric.kind.is_delta());
     describe(series, lane, Part::Value, windows);
     let mut instants = Instants::new(lane, windows);
     let mut rows = found.rows();
@@ -294,7 +294,7 @@ impl Parts {
         memory: &mut MemoryReservation<'_>,
     ) -> Result<(), QueryError> {
         let found = &lane.points;
-        self.reset(names, is_delta(names.kind));
+        self.reset(names, names.kind.is_delta());
         let mut uncharged_bytes = 0;
         let mut instants = Instants::new(lane, windows);
         let mut rows = found.rows();
@@ -362,7 +362,7 @@ impl Parts {
                 if uncharged_bytes > CHARGE_BATCH_BYTES {
                     charged = memory.add(std::mem::take(&mut uncharged_bytes));
                 }
-                let samples = LeafSeries { delta: is_delta(names.kind), ..LeafSeries::default() };
+                let samples = LeafSeries { delta: names.kind.is_delta(), ..LeafSeries::default() };
                 PartSeries { part, labels, is_selected: None, samples }
             });
             if *found.is_selected.get_or_insert_with(|| is_selected(&found.labels)) {

@@ -20,7 +20,7 @@ use super::replacements::Presences;
 use super::resets::is_relayed;
 use super::runs::Run;
 use super::streams::SITE_LABELS;
-use super::{is_cumulative_counter, is_delta, is_monotonic};
+use super::{is_cumulative_counter, is_monotonic};
 use crate::labels::LabelView;
 use crate::series_labels::{StoredLabels, stream_of};
 use crate::translate::{INSTANCE, JOB};
@@ -97,14 +97,14 @@ impl Census {
             bytes += SERVICE_BYTES;
             Service::default()
         });
-        if selector.sees_ends() && !is_monotonic(metric.kind) && !is_delta(metric.kind) {
+        if selector.sees_ends() && !is_monotonic(metric.kind) && !metric.kind.is_delta() {
             bytes += service.presences.add(sender.site, sender.instance, found);
         }
         if is_one_name {
             bytes += service.metrics.add(sender.instance, xxh3_64(metric.name.as_bytes()), found);
         }
         // All processes that report a host's totals have its boot time as their start time.
-        if !labels.has_own_instance() && !is_delta(metric.kind) && !is_relayed(found.series) {
+        if !labels.has_own_instance() && !metric.kind.is_delta() && !is_relayed(found.series) {
             let starts = found.start_times_unix_nano;
             let hash = xxh3_64_with_seed(metric.name.as_bytes(), labels.anonymous_hash());
             let outer = [starts[0], starts[starts.len() - 1]];

@@ -15,11 +15,11 @@ use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
+use super::MARGIN_NANOS;
 use super::instants::millis;
 use super::newcomers::{Newcomer, metric_hash, resource_hash, stream_hash};
 use super::resets::is_from_sdk;
 use super::runs::SIMULTANEOUS_MS;
-use super::{MARGIN_NANOS, is_delta};
 use crate::Windows;
 use crate::translate::has_own_instance;
 
@@ -351,7 +351,7 @@ fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<
     let distances = export.start_times_unix_nano.iter().map(|start| start.abs_diff(newcomer.start_unix_nano));
     let row = distances.position_min()?;
     let start = export.start_times_unix_nano[row];
-    let previous = if has_id && is_delta(found.series.metric.kind) {
+    let previous = if has_id && found.series.metric.kind.is_delta() {
         Some(start).filter(|start| time.saturating_sub(*start) < MARGIN_NANOS)?
     } else if has_id || start.abs_diff(newcomer.start_unix_nano) <= STARTUP_NANOS {
         last_time(found, start, time.saturating_sub(EXPORT_NANOS))

@@ -5,7 +5,7 @@ use std::ops::Range;
 use oteld_columnar::model::metric::FLAG_NO_RECORDED_VALUE;
 use oteld_columnar::scan::SeriesSamples;
 
-use super::{Lane, MARGIN_MS, MARGIN_NANOS, is_delta};
+use super::{Lane, MARGIN_MS, MARGIN_NANOS};
 use crate::Windows;
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -50,7 +50,7 @@ pub(crate) struct Instant {
 
 impl<'a> Instants<'a> {
     pub(crate) fn new(lane: &Lane<'a>, windows: &'a Windows) -> Self {
-        let delta = is_delta(lane.points.series.metric.kind);
+        let delta = lane.points.series.metric.kind.is_delta();
         let context = lane.context.times_unix_nano;
         let first =
             if delta { context.partition_point(|time| *time < lane.points.times_unix_nano[0]) } else { 0 };

@@ -32,7 +32,7 @@ pub(crate) mod ha_counters;
 
 use std::ops::Range;
 
-use oteld_columnar::model::{MetricKind, Temporality};
+use oteld_columnar::model::MetricKind;
 use oteld_columnar::scan::{HA_REACH_NANOS_MAX, SamplesCopy, ScanBudget, SeriesSamples};
 use oteld_query_foundation::QueryError;
 
@@ -53,19 +53,9 @@ pub(crate) fn with_margin(time_unix_nano: &Range<u64>) -> Range<u64> {
     time_unix_nano.start.saturating_sub(MARGIN_NANOS)..time_unix_nano.end.saturating_add(MARGIN_NANOS)
 }
 
-/// Returns whether the metric has delta temporality.
-pub(crate) fn is_delta(kind: MetricKind) -> bool {
-    match kind {
-        MetricKind::Sum { temporality, .. }
-        | MetricKind::Histogram { temporality }
-        | MetricKind::ExponentialHistogram { temporality } => temporality == Temporality::Delta,
-        MetricKind::Gauge | MetricKind::Summary => false,
-    }
-}
-
 /// Returns whether a metric's points count from their start time.
 pub fn is_cumulative(kind: MetricKind) -> bool {
-    kind != MetricKind::Gauge && !is_delta(kind)
+    kind != MetricKind::Gauge && !kind.is_delta()
 }
 
 /// Returns whether a metric's value, or the count of its distribution, decreases only at a reset.
@@ -129,7 +119,7 @@ pub(crate) fn each_lane(
         doubts: &[],
         undecided_writers: 0,
     };
-    if is_delta(kind) {
+    if kind.is_delta() {
         let Some(kept) = deltas::without_repeats(found, budget)? else { return visit(&lane) };
         let context = kept.samples();
         return context.within(range).map_or(Ok(()), |points| visit(&Lane { points, context, ..lane }));

@@ -15,9 +15,9 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use super::super::labels::Labels;
 use super::super::leaf::event_times;
 use super::super::model::doubts::{Doubt, keeps_decreasing};
+use super::super::model::each_lane;
 use super::super::model::instants::millis;
 use super::super::model::newcomers::Newcomer;
-use super::super::model::{each_lane, is_delta};
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_counter};
 use super::super::{LeafSeries, Selector};
@@ -161,7 +161,7 @@ impl History {
         (budget, memory): (&ScanBudget, &mut MemoryReservation<'_>),
     ) -> Result<DerivedSeries, QueryError> {
         let corrupt = |error| self.corrupt(error);
-        let delta = is_delta(self.series.metric.kind);
+        let delta = self.series.metric.kind.is_delta();
         // Interpolation needs the summaries.
         let access = match selector.access {
             Access::Latest if !selector.is_aligned() => Access::Gauge,

@@ -63,7 +63,7 @@ fn random_points(random: &Random, kind: MetricKind, time_ms: Range<i64>) -> Vec<
     let rarity = pick(random, &[12, 150, 5000]);
     let unit = pick(random, &[1.0, 0.01, 1.0 / 3.0]);
     let is_rare = || number(0..rarity) == 0;
-    let is_delta = super::super::model::is_delta(kind);
+    let is_delta = kind.is_delta();
     let mut points = Vec::new();
     let mut now_ms = time_ms.start;
     let mut start_ms = time_ms.start - 5;
