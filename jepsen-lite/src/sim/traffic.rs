@@ -121,8 +121,8 @@ fn messages_per_request(nodes: u32, writers: u32, spans: u64) -> f64 {
 fn a_request_costs_one_round_trip_per_storage_node() {
     for nodes in [3, 9] {
         let per_node = messages_per_request(nodes, 1, 100) / f64::from(nodes);
-        // HTTP/2 writes the header and the payload of a large frame separately, so an append and its reply are three.
-        assert!((2.0..4.0).contains(&per_node), "{per_node} messages per request on each of {nodes} nodes");
+        // An append and its reply are two. The traffic of the idle cluster varies by up to half a message per request.
+        assert!((1.5..3.0).contains(&per_node), "{per_node} messages per request on each of {nodes} nodes");
     }
 }
 
