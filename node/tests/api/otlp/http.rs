@@ -57,7 +57,8 @@ pub(crate) fn expected(signal: Signal, message: &[u8]) -> WriteRequest {
         let attempt =
             Attempt { request: id, nonce: 0, declaration: Declaration::Nothing, identifies_content: true };
         decoded.evidence.identify(&mut decoded.rows, attempt);
-        for (row, key) in rows.iter_mut().zip(decoded.rows.records(signal).unwrap().log_keys()) {
+        let Rows::Logs(identified) = decoded.rows.materialize().unwrap() else { panic!("not logs") };
+        for (row, key) in rows.iter_mut().zip(identified) {
             (row.request, row.ordinal, row.record.arrival_unix_nano) = (key.request, key.ordinal, 0);
         }
     }
