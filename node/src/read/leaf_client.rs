@@ -169,7 +169,7 @@ pub trait LeafClient: Send + Sync {
         Extensions { traceql: true, logql: self.supports(Feature::LogArrayElements) }
     }
 
-    /// Returns the client of [`ReadState::exhaustive`]; `None` if this one has no limits.
+    /// Returns the client of `ReadState::exhaustive`; `None` if this one has no limits.
     fn exhaustive(&self, _timeout: Duration) -> Option<Arc<dyn LeafClient>> {
         None
     }
