@@ -8,6 +8,7 @@ mod prometheus;
 
 use oteld_promql::{Data, QueryOutput, Sample};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use self::generate::{END, FAILURES_AT_ONCE, FAST_SHARE, Gateways, Naming, Process, Scenario, Style};
 use crate::world::{START, World};
@@ -230,8 +231,15 @@ fn first_errors_count_once_behind_gateways() {
     check_truth(6_638_210_035_457_671_334).unwrap();
 }
 
+/// The seed is fixed unless `PROPTEST_RNG_SEED` is set, as `.ci/run` does with a new one for every commit.
+fn config() -> ProptestConfig {
+    let default = ProptestConfig::default();
+    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(2) } else { default.rng_seed };
+    ProptestConfig { cases: default.cases / 2, rng_seed, ..default }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 2))]
+    #![proptest_config(config())]
 
     #[test]
     fn answers_are_near_the_truth_or_warn(seed: u64) {
