@@ -69,7 +69,7 @@ pub(super) enum Birth {
     Unseen,
 }
 
-/// The time of the last export that lacked each newcomer, in Unix milliseconds. Its own time stands for [`Birth::Unseen`].
+/// The time of the last export that lacked each newcomer, in Unix milliseconds. Its own time stands for `Birth::Unseen`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Births(BTreeMap<Newcomer, i64>);
 
