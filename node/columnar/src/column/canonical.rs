@@ -99,11 +99,8 @@ pub fn delta_amount(kind: MetricKind, point: &Point) -> u64 {
         return 0;
     }
     match &point.value {
-        PointValue::Int(value) => *value as u64,
         PointValue::Double(value) => value.to_bits(),
-        PointValue::Histogram(histogram) => histogram.count,
-        PointValue::ExponentialHistogram(histogram) => histogram.count,
-        PointValue::None | PointValue::Summary(_) | PointValue::NativeHistogram(_) => 0,
+        other => other.count_and_sum().0,
     }
 }
 
@@ -114,35 +111,29 @@ pub fn dedup_points<T>(
     time_unix_nano: impl Fn(&T) -> u64,
     point: impl Fn(&T) -> Cow<'_, Point>,
 ) {
+    let amount = |row: &T| delta_amount(kind, &point(row));
     rows.sort_by_key(&time_unix_nano);
     if kind.is_delta() {
         for run in rows.chunk_by_mut(|a, b| time_unix_nano(a) == time_unix_nano(b)) {
-            run.sort_by_cached_key(|row| delta_amount(kind, &point(row)));
+            run.sort_by_cached_key(amount);
         }
     }
-    rows.dedup_by(|later, kept| {
-        if time_unix_nano(later) != time_unix_nano(kept) {
-            return false;
-        }
-        let new = point(later);
-        let held = point(kept);
-        let is_same = delta_amount(kind, &new) == delta_amount(kind, &held);
-        if is_same && point_supersedes(&new, &held) {
-            std::mem::swap(later, kept);
-        }
-        is_same
-    });
+    dedup_rows(
+        rows,
+        |a, b| time_unix_nano(a) == time_unix_nano(b) && (!kind.is_delta() || amount(a) == amount(b)),
+        |new, held| point_supersedes(&point(new), &point(held)),
+    );
 }
 
 /// Keeps one of each run of rows with the same key: the one that `supersedes` the others.
 #[inline]
-pub fn dedup_rows<T, K: PartialEq>(
+pub fn dedup_rows<T>(
     rows: &mut Vec<T>,
-    key: impl Fn(&T) -> K,
+    has_same_key: impl Fn(&T, &T) -> bool,
     supersedes: impl Fn(&T, &T) -> bool,
 ) {
     rows.dedup_by(|later, kept| {
-        let is_same = key(later) == key(kept);
+        let is_same = has_same_key(later, kept);
         if is_same && supersedes(later, kept) {
             std::mem::swap(later, kept);
         }

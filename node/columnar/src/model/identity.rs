@@ -126,12 +126,6 @@ impl RequestId {
 }
 
 impl Split {
-    /// Returns the shard of a series. The metrics of one resource are spread over a few shards by metric
-    /// name.
-    pub fn shard_of_series(self, tenant: &Tenant, resource: &Resource, metric_name: &str) -> Shard {
-        self.shard_of_route(series_route(tenant, resource, spread_of(metric_name)))
-    }
-
     /// Returns the shard of a log record. Each stream is spread over a few shards by request id, to avoid hot
     /// shards.
     pub fn shard_of_log(self, stream: StreamId, request: RequestId) -> Shard {
@@ -474,7 +468,7 @@ mod tests {
                 stream.to_string(),
                 request.to_string(),
                 split.shard_of_log(stream, request),
-                split.shard_of_series(&tenant, &resource, "requests"),
+                split.shard_of_route(series_route(&tenant, &resource, spread_of("requests"))),
                 split.shard_of_trace(&tenant, &[7; 16]),
             ),
             (

@@ -98,6 +98,20 @@ pub enum PointValue {
     NativeHistogram(Box<SparseHistogram>),
 }
 
+impl PointValue {
+    /// Returns the integer and the float of a value that OTLP can send; 0 for one that it lacks.
+    pub fn count_and_sum(&self) -> (u64, f64) {
+        match self {
+            PointValue::Int(value) => (*value as u64, 0.0),
+            PointValue::Double(value) => (0, *value),
+            PointValue::Histogram(histogram) => (histogram.count, histogram.sum.unwrap_or(0.0)),
+            PointValue::ExponentialHistogram(histogram) => (histogram.count, histogram.sum.unwrap_or(0.0)),
+            PointValue::Summary(summary) => (summary.count, summary.sum),
+            PointValue::None | PointValue::NativeHistogram(_) => (0, 0.0),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram {
     pub count: u64,

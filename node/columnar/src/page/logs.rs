@@ -92,9 +92,14 @@ pub(super) fn decode_observed_times(
     times: &[u64],
 ) -> Result<Vec<u64>, FormatError> {
     match table.find(OBSERVED_DELAY, selection, integers::decode_u64)? {
-        Some(delays) => Ok(times.iter().zip(delays).map(|(time, delay)| time.wrapping_add(delay)).collect()),
+        Some(delays) => Ok(add_delays(times, delays)),
         None => table.read(OBSERVED_TIME, selection, integers::decode_u64),
     }
+}
+
+/// Returns the observed times of records that store their delays.
+pub(super) fn add_delays(times: &[u64], delays: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    times.iter().zip(delays).map(|(time, delay)| time.wrapping_add(delay)).collect()
 }
 
 pub(super) fn decode(

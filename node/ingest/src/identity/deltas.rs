@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use oteld_columnar::batch::SeriesRef;
-use oteld_columnar::model::{MetricRow, Point, PointValue};
+use oteld_columnar::model::{MetricRow, Point};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Attempt, Declaration, Identity, MILLISECOND_NANOS, Readings, SECOND_NANOS};
@@ -74,7 +74,7 @@ fn is_unique(rows: &[MetricRow<SeriesRef>]) -> bool {
     rows.iter().any(|MetricRow { point, .. }| {
         clock.read(point.start_time_unix_nano);
         clock.read(point.time_unix_nano);
-        let (count, sum) = count_and_sum(point);
+        let (count, sum) = point.value.count_and_sum();
         clock.has_advanced() || is_precise(count as i64 as f64) || is_precise(sum)
     })
 }
@@ -88,20 +88,8 @@ fn is_precise(number: f64) -> bool {
     (scaled - scaled.round()).abs() > 1e-6
 }
 
-/// Returns the integer and the float of a point's value; 0 if it lacks one.
-fn count_and_sum(point: &Point) -> (u64, f64) {
-    match &point.value {
-        PointValue::Int(value) => (*value as u64, 0.0),
-        PointValue::Double(value) => (0, *value),
-        PointValue::Histogram(histogram) => (histogram.count, histogram.sum.unwrap_or(0.0)),
-        PointValue::ExponentialHistogram(histogram) => (histogram.count, histogram.sum.unwrap_or(0.0)),
-        PointValue::Summary(summary) => (summary.count, summary.sum),
-        _ => (0, 0.0),
-    }
-}
-
 fn hash_point(point: &Point) -> u64 {
-    let (count, sum) = count_and_sum(point);
+    let (count, sum) = point.value.count_and_sum();
     xxh3_64([point.start_time_unix_nano, count, sum.to_bits()].map(u64::to_le_bytes).as_flattened())
 }
 
@@ -138,6 +126,8 @@ impl DeltaTimes {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use oteld_columnar::model::PointValue;
 
     use super::*;
 

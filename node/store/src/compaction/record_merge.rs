@@ -66,7 +66,7 @@ impl MergeRow for RecordRef {
 /// Sorts `rows` by key, and keeps one row per key.
 pub(super) fn sort_and_deduplicate(rows: &mut Vec<(RowKey, RecordRef)>) {
     rows.sort_by_key(|(key, _)| *key);
-    dedup_rows(rows, |(key, _)| *key, |new, held| new.1.supersedes(&held.1));
+    dedup_rows(rows, |a, b| a.0 == b.0, |new, held| new.1.supersedes(&held.1));
 }
 
 /// Divides pages of one group into sequences whose rows are in key order. Only clustered traces need more than one.
