@@ -38,7 +38,7 @@ pub enum Feature {
     StatisticsRevisions,
     /// Enables new tombstones. The previous release cannot evaluate every query, selects other rows with some, and cannot find
     /// or erase copied text.
-    ErasedCopies,
+    Tombstones,
     /// Enables the closing of windows before their tail sampling, which pauses until then.
     TailClosures,
     /// Enables LogQL's `any()` in the translations of searches.
@@ -59,7 +59,7 @@ impl Feature {
         match self {
             Feature::RetentionNotices
             | Feature::StatisticsRevisions
-            | Feature::ErasedCopies
+            | Feature::Tombstones
             | Feature::TailClosures
             | Feature::LogArrayElements
             | Feature::ContentIdentity
@@ -113,7 +113,7 @@ impl ClusterState {
             Command::ChangePeriod { .. } | Command::SetSampling { tail_due_unix_nano: Some(_), .. } => {
                 Feature::RetentionNotices
             }
-            Command::AddTombstone { .. } => Feature::ErasedCopies,
+            Command::AddTombstone { .. } => Feature::Tombstones,
             Command::CloseTailWindows { .. } => Feature::TailClosures,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),

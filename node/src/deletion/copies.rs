@@ -57,7 +57,7 @@ impl Deletions {
         let state = self.gatherer.meta.state();
         let started = Instant::now();
         let mut companions = Vec::new();
-        if deletion.is_request() && state.supports(Feature::ErasedCopies) {
+        if deletion.is_request() && state.supports(Feature::Tombstones) {
             let search = CopySearch { read: &self.read, state: &state, deletion };
             companions = search.companions().await.map_err(explain)?;
         }

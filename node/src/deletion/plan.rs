@@ -12,7 +12,6 @@ use oteld_query::deletion::{
     BroadSelection, FUTURE_TIMES_MAX, NewestTimesRequest, PreviewRequest, RollupDays, RollupDaysRequest,
     UnmatchedNamesRequest, check_query,
 };
-use oteld_query::logql::parse::may_use_any;
 use oteld_query::promql::rollup::Day;
 use oteld_query::promql::translate::TARGET_INFO;
 use oteld_query::{Merge, Request};
@@ -74,12 +73,6 @@ impl Deletions {
         let state = self.gatherer.latest_state().await?;
         let now_unix_nano = self.gatherer.agreed_now().await?;
         let mut deletion = resolve(request, now_unix_nano)?;
-        if deletion.signal == Signal::Logs
-            && may_use_any(&deletion.query)
-            && !state.supports(Feature::LogArrayElements)
-        {
-            return Err(Refusal::AnyDuringUpgrade.into());
-        }
         if deletion.signal == Signal::Metrics {
             deletion.promoted_attributes.clone_from(&self.read.limits.promoted_attributes);
             // The check below cannot see the histograms that arrive later.

@@ -77,8 +77,6 @@ pub(super) enum Refusal {
          its resource; select those by `job` and `instance`, or exclude it with __name__!=\"target_info\""
     )]
     DerivedTargetInfo,
-    #[error("cannot delete by `any()`, which version 0.2.0 lacks; upgrade all nodes first")]
-    AnyDuringUpgrade,
 
     #[error(
         "deletion {0} does not exist, or is a retention rule, which cannot be lifted even after its removal; see `otelctl delete status`"
