@@ -138,7 +138,13 @@ pub enum Command {
     },
 
     /// Atomically stores or, for `None`, deletes rule files of a tenant. The metadata does not interpret their contents.
-    SetRuleFiles { tenant: String, files: BTreeMap<String, Option<Bytes>> },
+    SetRuleFiles {
+        tenant: String,
+        files: BTreeMap<String, Option<Bytes>>,
+        /// The contents that these files must still have.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        expect: BTreeMap<String, Option<Bytes>>,
+    },
     /// Compare-and-set of a saved view or board. `None` means that it does not exist. The metadata does not interpret it.
     SetSavedItem { tenant: String, name: String, expect: Option<String>, to: Option<String> },
     /// Compare-and-set of a destination or a silence. `None` means that it does not exist.

@@ -149,7 +149,7 @@ fn commands() -> Vec<Command> {
     commands.extend(sampling_commands(commands.len() as u64));
     commands.extend(policy_commands());
     let files = [("kept.yaml".into(), Some("groups".into())), ("deleted.yaml".into(), None)].into();
-    commands.push(Command::SetRuleFiles { tenant: "shop".into(), files });
+    commands.push(Command::SetRuleFiles { tenant: "shop".into(), files, expect: [].into() });
     let to = Some("{}".into());
     commands.push(Command::SetSavedItem { tenant: "shop".into(), name: "Checkout".into(), expect: None, to });
     commands.extend([AlertingKind::Destination, AlertingKind::Silence].map(|kind| {

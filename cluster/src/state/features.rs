@@ -48,6 +48,8 @@ pub enum Feature {
     ContentIdentity,
     /// Enables the entity references of resources, which the previous release would drop in a flush.
     EntityRefs,
+    /// Enables the comparison in [`Command::SetRuleFiles`], which the previous release would skip.
+    RuleFileVersions,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -63,7 +65,8 @@ impl Feature {
             | Feature::TailClosures
             | Feature::LogArrayElements
             | Feature::ContentIdentity
-            | Feature::EntityRefs => 3,
+            | Feature::EntityRefs
+            | Feature::RuleFileVersions => 3,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -115,6 +118,7 @@ impl ClusterState {
             }
             Command::AddTombstone { .. } => Feature::Tombstones,
             Command::CloseTailWindows { .. } => Feature::TailClosures,
+            Command::SetRuleFiles { expect, .. } if !expect.is_empty() => Feature::RuleFileVersions,
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };

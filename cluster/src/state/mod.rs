@@ -165,7 +165,10 @@ impl ClusterState {
             Command::SetTenantPolicy { tenant, expect, policy, hash_key } => {
                 self.policies.set(tenant, &expect, *policy, hash_key)
             }
-            Command::SetRuleFiles { tenant, files } => self.set_rule_files(&tenant, files),
+            Command::SetRuleFiles { tenant, files, expect } => {
+                self.compare_rule_files(&tenant, &files, expect)?;
+                self.set_rule_files(&tenant, files)
+            }
             Command::SetSavedItem { tenant, name, expect, to } => {
                 self.set_saved_item((tenant, name), expect, to)
             }

@@ -64,6 +64,22 @@ impl ConsoleUsage {
 }
 
 impl ClusterState {
+    /// Checks that each file in `expect` has that content, or already its new one, as after a retry.
+    pub(super) fn compare_rule_files(
+        &self,
+        tenant: &str,
+        changes: &BTreeMap<String, Option<Bytes>>,
+        expect: BTreeMap<String, Option<Bytes>>,
+    ) -> Result<(), Rejected> {
+        for (name, expected) in expect {
+            let current = self.rule_files.get(&(tenant.to_owned(), name.clone())).cloned();
+            if current != expected && Some(&current) != changes.get(&name) {
+                return Err(Rejected::Differs { what: format!("the rule file {name:?}"), actual: None });
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn set_rule_files(
         &mut self,
         tenant: &str,

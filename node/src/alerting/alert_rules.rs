@@ -123,7 +123,9 @@ async fn save_file(gatherer: &Gatherer, file: UserFile) -> Result<StatusCode, Ad
     let load = [(name.clone(), text)].into();
     let change =
         ChangeRules { tenant, load, language: Some(language.name().to_owned()), ..ChangeRules::default() };
-    match gatherer.change_rules(change).await {
+    let is_blind = version.is_none() && may_replace;
+    let expect = BTreeMap::from_iter((!is_blind).then(|| (name.clone(), stored.cloned())));
+    match gatherer.change_rules_if(change, expect).await {
         // The user has seen no file.
         Err(AdminError::Invalid(message)) => {
             Err(AdminError::Invalid(message.replace(&format!("{name}:1: "), "")))

@@ -32,6 +32,15 @@ async fn change_rules(
 impl Gatherer {
     /// Applies a change entirely or not at all. The message has one line per file.
     pub async fn change_rules(&self, change: ChangeRules) -> Result<ChangeResponse, AdminError> {
+        self.change_rules_if(change, BTreeMap::new()).await
+    }
+
+    /// Same as [`Gatherer::change_rules`], but fails unless the files in `expect` still have that content.
+    pub(super) async fn change_rules_if(
+        &self,
+        change: ChangeRules,
+        mut expect: BTreeMap<String, Option<Bytes>>,
+    ) -> Result<ChangeResponse, AdminError> {
         let ChangeRules { tenant, load, language, delete, prune } = change;
         let tenant = check_tenant(&tenant)?;
         let language = language.map(|name| name.parse::<oteld_rules::Language>()).transpose();
@@ -83,7 +92,10 @@ impl Gatherer {
                 "the compressed rules exceed {kib} KiB; load fewer files at a time"
             )));
         }
-        self.commit_input(Command::SetRuleFiles { tenant, files }).await?;
+        if !state.supports(Feature::RuleFileVersions) {
+            expect.clear();
+        }
+        self.commit_input(Command::SetRuleFiles { tenant, files, expect }).await?;
         Ok(ChangeResponse { message: lines.join("\n") })
     }
 }

@@ -78,7 +78,7 @@ fn slo(number: u32, version: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn later_edit_of_one_version_of_an_alert_or_slo_conflicts() {
+async fn one_of_two_concurrent_edits_of_an_alert_or_slo_succeeds() {
     let cluster = Cluster::start().await;
     let fronts = [1, 2].map(|number| cluster.front(number));
     for (path, body, listing, pointer) in [
@@ -87,8 +87,12 @@ async fn later_edit_of_one_version_of_an_alert_or_slo_conflicts() {
     ] {
         let mut version = Value::Null;
         for round in 0..3 {
-            assert_eq!(call(fronts[0], Method::PUT, path, body(2 * round, &version)).await.0, 204);
-            assert_eq!(call(fronts[1], Method::PUT, path, body(2 * round + 1, &version)).await.0, 409);
+            let save = async |front: u32| {
+                call(fronts[front as usize], Method::PUT, path, body(2 * round + front, &version)).await.0
+            };
+            let mut statuses = join_all([0, 1].map(save)).await;
+            statuses.sort_unstable();
+            assert_eq!(statuses, [204, 409]);
             version = next_version(fronts[0], listing, pointer, &version).await;
         }
         assert_eq!(call(fronts[0], Method::DELETE, path, Value::Null).await.0, 204);

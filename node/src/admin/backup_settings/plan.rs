@@ -508,7 +508,7 @@ impl Planner<'_> {
         }
         oteld_rules::decode(&content).map_err(DropReason::corrupt)?;
         let files = [(name.to_owned(), Some(content))].into();
-        let command = Command::SetRuleFiles { tenant: tenant.to_owned(), files };
+        let command = Command::SetRuleFiles { tenant: tenant.to_owned(), files, expect: BTreeMap::new() };
         Ok(Some(Change { command, value: None, objection: here.map(|_| DIFFERS.to_owned()) }))
     }
 

@@ -65,7 +65,7 @@ impl Cluster {
         });
         cluster.apply(Command::RestoreTailSampling { tenant: tenant(), until: Window::of(NOW - DAY_NANOS) });
         let files = [("a.yaml".to_owned(), Some(oteld_rules::encode(&[]).into()))].into();
-        cluster.apply(Command::SetRuleFiles { tenant: tenant(), files });
+        cluster.apply(Command::SetRuleFiles { tenant: tenant(), files, expect: [].into() });
         let to = Some(r#"{"kind":"view","link":"logs"}"#.to_owned());
         cluster.apply(Command::SetSavedItem { tenant: tenant(), name: "Logs".into(), expect: None, to });
         let destination = r#"{"id":1,"since_ms":0,"channel":{"type":"slack","url":"http://a"},"options":{}}"#;
@@ -246,7 +246,11 @@ fn replacing_a_setting_or_deleting_rows_needs_confirmation() {
 fn source_cluster_keeps_its_later_deletions() {
     let mut cluster = Cluster::configured();
     let backup = cluster.backup();
-    cluster.apply(Command::SetRuleFiles { tenant: "bank".into(), files: [("a.yaml".into(), None)].into() });
+    cluster.apply(Command::SetRuleFiles {
+        tenant: "bank".into(),
+        files: [("a.yaml".into(), None)].into(),
+        expect: [].into(),
+    });
     let expected = "the rule file a.yaml of tenant bank: it was changed after the backup; --yes restores it";
     assert_eq!(cluster.restore(&backup).dropped, [expected]);
     assert!(cluster.state.rule_files.is_empty());
