@@ -9,13 +9,16 @@ use regex::Regex;
 
 use super::options::Parsing;
 
-/// The parts of a file's name that rotation and compression add: a date, and a final number or extension.
-static ROTATION: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r"(?x) [._-] (?: 19 | 20 ) \d\d -? [01]\d -? [0-3]\d (?: [._T-] \d+ )*
-        | (?<name> [A-Za-z] ) \. \d{1,3} (?: \.gz | \.zst )? $
-        | (?: \.gz | \.zst ) $";
+/// The parts of a file's name that rotation and compression add: a date, and a final extension.
+static DATE_OR_COMPRESSION: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern =
+        r"(?x) [._-] (?: 19 | 20 ) \d\d -? [01]\d -? [0-3]\d (?: [._T-] \d+ )* | (?: \.gz | \.zst ) $";
     Regex::new(pattern).expect("the pattern is valid")
 });
+
+/// A name with the number of a rotation, or of a worker.
+static NUMBERED: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"^(.*[A-Za-z])\.\d{1,3}$").expect("the pattern is valid"));
 
 /// The paths under which the kubelet keeps and links the log of a container.
 static POD_PATHS: LazyLock<[Regex; 2]> = LazyLock::new(|| {
@@ -39,7 +42,11 @@ pub(super) fn name(path: &Path, options: &Parsing) -> Option<String> {
     }
     let file = regular_file(path)?;
     let name = file.file_name()?.to_string_lossy();
-    let unrotated = file.with_file_name(&*ROTATION.replace_all(&name, "$name"));
+    let name = DATE_OR_COMPRESSION.replace_all(&name, "");
+    // `worker.1` and `worker.2` are different logs, unless rotation has left a `worker` beside them.
+    let unnumbered = NUMBERED.captures(&name).map(|parts| file.with_file_name(&parts[1]));
+    let unrotated = unnumbered.filter(|of| of.extension().is_some_and(|end| end == "log") || of.is_file());
+    let unrotated = unrotated.unwrap_or_else(|| file.with_file_name(&*name));
     Some(format!("{}:{}", sysinfo::System::host_name().unwrap_or_default(), unrotated.display()))
 }
 

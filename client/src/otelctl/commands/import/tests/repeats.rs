@@ -96,11 +96,16 @@ fn only_rotation_leaves_a_file_the_same_source() {
     ] {
         assert_eq!(name(rotated), name("job.log"), "{rotated}");
     }
-    for [one, other] in
-        [["web-1.log", "web-2.log"], ["web-1", "web-2"], ["10.0.0.1", "10.0.0.2"], ["a.1.log", "a.2.log"]]
-    {
+    for [one, other] in [
+        ["web-1.log", "web-2.log"],
+        ["web-1", "web-2"],
+        ["worker.1", "worker.2"],
+        ["10.0.0.1", "10.0.0.2"],
+        ["a.1.log", "a.2.log"],
+    ] {
         assert_ne!(name(one), name(other));
     }
+    assert_eq!(name("syslog"), name("syslog.2.gz"));
     assert_eq!(source::name(Path::new("-"), &Parsing::default()), None);
     assert_ne!(source::unique_name(), source::unique_name());
 }
