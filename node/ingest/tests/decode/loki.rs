@@ -149,3 +149,22 @@ fn redaction_covers_all_fields_and_keeps_different_entries_apart() {
     assert_eq!(rows.each_ref().map(show), ["job=*** service.name=***|1|***|m=***"; 2]);
     assert_eq!(keys(&rows).len(), 2);
 }
+
+#[test]
+fn rules_reach_the_entries_of_json_in_metadata() {
+    let drop = ["password", "user.card.number"].map(str::to_owned).into();
+    let redactor =
+        Redactor::new(&RedactionRules { drop, ..RedactionRules::default() }, HashKey([1; 16]), "t");
+    let redactor = redactor.unwrap();
+    for (value, expected) in [
+        (json!({"name": "a", "password": "x"}), r#"{"name":"a"}"#),
+        (json!([{"card": {"number": 4}, "id": 7}]), r#"[{"card":{},"id":"7"}]"#),
+        (json!(r#"{"password": "x"}"#), "{}"),
+        (json!({"number": 4}), r#"{"number":4}"#),
+        (json!("[not json"), "[not json"),
+    ] {
+        let stream = json!({"stream": {"job": "j"}, "values": [["1", "line", {"user": value}]]});
+        let (rows, _) = streams(&stream.to_string(), Some(&redactor));
+        assert_eq!(pairs(&rows[0].record.attributes), format!("user={expected}"));
+    }
+}

@@ -186,13 +186,23 @@ fn hash_pairs(seed: u64, pairs: &Pairs<'_>) -> u64 {
     pairs.iter().fold(seed, |hash, (name, value)| hash_text(hash_text(hash, name), value))
 }
 
-/// Appends an attribute after redaction.
+/// Appends an attribute after redaction. Pushes have no maps, so clients send them as JSON. If a rule changes one, the
+/// result is stored as a map.
 fn add_attribute(
     decoder: &mut Decoder<'_>,
     to: &mut Attributes,
     key: &str,
     value: &str,
 ) -> Result<(), DecodeError> {
+    if decoder.redactor.is_some()
+        && let Some(original) = json::structure(decoder, value)?
+    {
+        let mut redacted = original.clone();
+        if decoder.redact_attribute(&[key], &mut redacted)? && redacted != original {
+            let key = decoder.string(key)?;
+            return decoder.push(&mut to.0, (key, redacted));
+        }
+    }
     let attribute = (decoder.string(key)?, AnyValue::String(decoder.string(value)?));
     decoder.push_attribute(to, attribute)
 }
