@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::column::{FormatError, Reader, Scalar, values};
 use crate::model::identity::kind_code;
-use crate::model::remote_write::HaReplica;
+use crate::model::remote_write::FLAG_HA_REPLICA;
 use crate::model::{
     AnyValue, Attributes, Exemplar, LogRecord, LogRow, Metric, MetricKind, MetricRow, Point, PointValue,
     RecentStrings, Resource, Scope, Span, SpanRow, Stream,
@@ -149,9 +149,9 @@ fn is_greater(new: &[u8], held: &[u8]) -> bool {
 fn point_bytes(point: &Point) -> Vec<u8> {
     let mut out = Vec::new();
     // If the value decided, HA replicas with equal timestamps would alternate. No value starts with this byte.
-    if let replica @ 1.. = HaReplica::of_flags(point.flags).flags() {
+    if point.flags & FLAG_HA_REPLICA != 0 {
         out.push(u8::MAX);
-        out.extend(replica.to_be_bytes());
+        out.extend((point.flags & !1).to_be_bytes());
     }
     put_point(&mut out, point);
     out

@@ -50,8 +50,18 @@ pub fn untyped_metric(name: &str) -> Metric {
     Metric { name: name.into(), unit, description, kind: MetricKind::Gauge, metadata }
 }
 
-/// Bit 31 of a point's flags, which OTLP reserves: bits 1 to 30 identify the sender as an [`HaReplica`].
+/// Bit 31 of a point's flags, which OTLP reserves: bits 1 to 30 identify the sender as an [`HaReplica`], or are a revision.
+/// Of two points with one key, that with the greater number in these bits wins.
 pub const FLAG_HA_REPLICA: u32 = 1 << 31;
+
+/// The greatest revision of a rule's sample. All replicas have greater numbers.
+const REVISION_MAX: u32 = (1 << 11) - 1;
+
+/// Returns the flags with which a rule's sample replaces those with a lower `revision`, and those without one.
+#[inline]
+pub fn revision_flags(revision: u32) -> u32 {
+    FLAG_HA_REPLICA | revision.min(REVISION_MAX) << 1
+}
 
 /// One of several Prometheus servers that send the same series. Queries prefer the greatest one. The default is the
 /// least, and stands for a sender without a replica label.
@@ -64,12 +74,13 @@ impl HaReplica {
     pub fn named(name: &[u8]) -> Self {
         let hash =
             name.iter().fold(0_u32, |hash, byte| hash.wrapping_mul(65_599).wrapping_add((*byte).into()));
-        HaReplica(FLAG_HA_REPLICA | !hash << 1)
+        let flags = FLAG_HA_REPLICA | !hash << 1;
+        HaReplica(if flags > revision_flags(REVISION_MAX) { flags } else { flags | 1 << 30 })
     }
 
     #[inline]
     pub fn of_flags(flags: u32) -> Self {
-        HaReplica(if flags & FLAG_HA_REPLICA == 0 { 0 } else { flags & !1 })
+        HaReplica(if flags & !1 > revision_flags(REVISION_MAX) { flags & !1 } else { 0 })
     }
 
     /// Returns the bits to set in the flags of this replica's points.
