@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use oteld_api::analysis::Symptom;
 use oteld_api::slos::{Slo, SloQueries, WINDOW_VARIABLE};
-use oteld_query::QueryError;
 use oteld_query::duration::prometheus_duration_ms;
+use oteld_query::promql::parse_query;
+use oteld_query::{Limits, QueryError};
+use serde_json::Value;
 
 use crate::group::{Group, Rule, RuleKind};
 
@@ -96,11 +98,26 @@ impl Objective {
         let labels =
             [(SLO_LABEL, Some(name)), ("service_name", service.as_ref()), ("span_name", operation.as_ref())];
         let labels = labels.into_iter().filter_map(|(label, value)| Some((label.to_owned(), value?.clone())));
-        let expression = self.queries.error_ratio.replace(WINDOW_VARIABLE, window);
+        let expression = self.recorded_ratio().replace(WINDOW_VARIABLE, window);
         Rule {
             labels: labels.collect(),
             ..Rule::promql(RuleKind::Recording, ratio_metric(window), expression)
         }
+    }
+
+    /// Returns the share of bad events in each group that the author's queries distinguish, or else in all events.
+    fn recorded_ratio(&self) -> String {
+        let SloQueries { errors, total, error_ratio, .. } = &self.queries;
+        let mut labels = self.slo.total.as_deref().and_then(grouping).unwrap_or_default();
+        if let Some(of_errors) = grouping(errors) {
+            labels.retain(|label| of_errors.contains(label));
+        }
+        if labels.is_empty() {
+            return error_ratio.clone();
+        }
+        let labels = Vec::from_iter(labels.iter().map(|label| quoted(label))).join(", ");
+        let [errors, total] = [errors, total].map(|query| format!("sum by ({labels}) ({query}\n)"));
+        format!("({errors} or 0 * {total}) / ({total} > 0)")
     }
 
     fn alerting_rule(&self, severity: &str, burns: &[Burn]) -> Rule {
@@ -142,6 +159,20 @@ impl Objective {
 
 fn ratio_metric(window: &str) -> String {
     format!("slo:sli_error:ratio_rate{window}")
+}
+
+/// Returns the labels after the `by` of the aggregation that yields the result of a query; `None` if there is no such aggregation.
+fn grouping(query: &str) -> Option<Vec<String>> {
+    let tree = parse_query(&query.replace(WINDOW_VARIABLE, "5m"), &Limits::default()).ok()?;
+    let tree = serde_json::to_value(tree).ok()?;
+    let mut node = &tree;
+    // The left operand gives its labels to the result.
+    while let Value::Object(_) = node
+        && node["type"] != "aggregation"
+    {
+        node = if node["type"] == "parenExpr" { &node["expr"] } else { &node["lhs"] };
+    }
+    serde_json::from_value(node["grouping"].clone()).ok().filter(|_| node["without"] == false)
 }
 
 /// Returns the queries of the bad events and of all events per second.
@@ -209,7 +240,7 @@ fn service_rates(
 
 /// Returns a PromQL string that never contains [`WINDOW_VARIABLE`].
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string().replace('$', r"\x24")
+    Value::from(text).to_string().replace('$', r"\x24")
 }
 
 /// Removes the rounding errors of binary fractions, which would show in the rules.
@@ -219,6 +250,8 @@ fn rounded(value: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use oteld_query::Limits;
+    use oteld_query::promql::parse_query;
     use proptest::prelude::*;
 
     use crate::parse;
@@ -252,6 +285,25 @@ mod tests {
                 let threshold = words[0].parse::<f64>().unwrap() * words[2].parse::<f64>().unwrap();
                 prop_assert!((1.0 - objective / 100.0 - 1e-9..1.0).contains(&threshold), "{}", alerts);
             }
+        }
+    }
+
+    #[test]
+    fn groups_that_both_queries_distinguish_have_their_own_ratios() {
+        for (errors, total, expected) in [
+            (
+                "sum by (route) (rate(e[$window]))",
+                "sum(rate(t[$window])) by (route, zone)",
+                r#"(sum by ("route") ("#,
+            ),
+            ("rate(e[$window])", "(sum by (zone) (rate(t[$window])) * 2)", r#"(sum by ("zone") ("#),
+            ("sum(rate(e[$window]))", "sum by (route) (rate(t[$window]))", "(sum("),
+            ("rate(e[$window])", "sum without (pod) (rate(t[$window]))", "(sum("),
+        ] {
+            let ratio =
+                expressions(&format!("objective: 99, errors: '{errors}', total: '{total}'")).remove(0);
+            assert!(ratio.starts_with(expected), "{ratio}");
+            parse_query(&ratio, &Limits::default()).unwrap();
         }
     }
 
