@@ -76,6 +76,10 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::{join, join_all};
+    use proptest::prelude::*;
     use tokio::time::sleep;
 
     use super::*;
@@ -92,6 +96,37 @@ mod tests {
         sleep(LEASE_TIME - WAIT / 2).await;
         assert!(!lease.is_recent());
         assert_eq!(lease.confirm(WAIT).await, Err(Unconfirmed));
+    }
+
+    proptest! {
+        /// The model is a counter of changes. A confirmation copies it when it starts, and delivers the copy after a delay. The
+        /// command of a change succeeds [`LEASE_TIME`] later, or at once if the metadata does not list the node.
+        #[test]
+        fn confirmed_node_has_every_change_that_succeeded(
+            is_registered: bool,
+            changes_ms in prop::collection::vec(0..20_000_u64, 0..20),
+            confirmations_ms in prop::collection::vec((0..20_000_u64, 0..5000_u64), 0..20),
+            requests_ms in prop::collection::vec(0..25_000_u64, 1..40),
+        ) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+            let changes_until = |time_ms: u64| changes_ms.iter().filter(|change_ms| **change_ms <= time_ms).count();
+            let (lease, copy) = (Lease::default(), Cell::new(0));
+            let confirm = async |(start_ms, delay_ms): &(u64, u64)| {
+                sleep(Duration::from_millis(*start_ms)).await;
+                let started = Instant::now();
+                sleep(Duration::from_millis(*delay_ms)).await;
+                copy.set(copy.get().max(changes_until(*start_ms)));
+                lease.renew(Confirmation { started, is_registered });
+            };
+            let request = async |time_ms: &u64| {
+                sleep(Duration::from_millis(*time_ms)).await;
+                let wait_ms = if is_registered { LEASE_TIME.as_millis() as u64 } else { 0 };
+                let succeeded = time_ms.checked_sub(wait_ms).map_or(0, changes_until);
+                lease.confirm(WAIT).await.is_err() || copy.get() >= succeeded
+            };
+            let all = join(join_all(confirmations_ms.iter().map(confirm)), join_all(requests_ms.iter().map(request)));
+            prop_assert!(!runtime.unwrap().block_on(all).1.contains(&false));
+        }
     }
 
     #[tokio::test(start_paused = true)]
