@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::dev::{Ports, terminate, until_ready};
 use crate::process::{PATIENCE, Process};
-use crate::send::{Front, now, post};
+use crate::send::{Front, Way, logs, now, post};
 
 #[tokio::test]
 async fn tail_streams_new_lines() {
@@ -18,7 +18,8 @@ async fn tail_streams_new_lines() {
     let process = until_ready(Process::start(&arguments, &dir.path().join("log"))).await;
     let front = ports.front();
     let send = async |line: &str| {
-        let record = json!({"timeUnixNano": now().to_string(), "body": {"stringValue": line}});
+        let age_nanos = if line == "late" { 600_000_000_000 } else { 0 };
+        let record = json!({"timeUnixNano": (now() - age_nanos).to_string(), "body": {"stringValue": line}});
         let request = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]});
         let answer = post(front.http.post(format!("{}/v1/logs", front.otlp_http)).json(&request)).await;
         assert_eq!(answer.status(), 200);
@@ -27,7 +28,7 @@ async fn tail_streams_new_lines() {
 
     let mut socket = open_tail(&front).await;
     let mut received = Vec::new();
-    for line in ["before", "first", "second"] {
+    for line in ["before", "first", "late", "second"] {
         if line != "before" {
             send(line).await;
         }
@@ -40,11 +41,29 @@ async fn tail_streams_new_lines() {
     let received = String::from_utf8_lossy(&received);
     assert_eq!(received.matches("\"before\"]").count(), 1, "{received}");
 
+    // One batch has more lines than a query returns.
+    let burst =
+        logs("unknown_service", (0..5300).map(|index| (now() - 20_000_000_000, format!("burst {index}"))));
+    front.store(&burst, Way::HttpProtobuf).await;
+    let mut received = Vec::new();
+    while lines_and_skipped(&String::from_utf8_lossy(&received)) < 5300 {
+        let read = tokio::time::timeout(PATIENCE, socket.read_buf(&mut received)).await;
+        assert_ne!(read.expect("the lines come").unwrap(), 0, "the tail ended");
+    }
+
     // A close frame without a reason, masked with zeros; the server answers it.
     socket.write_all(&[0x88, 0x80, 0, 0, 0, 0]).await.unwrap();
     let mut rest = Vec::new();
     tokio::time::timeout(PATIENCE, socket.read_to_end(&mut rest)).await.expect("the tail ends").unwrap();
     terminate(process).await;
+}
+
+fn lines_and_skipped(messages: &str) -> usize {
+    let counts = messages
+        .split(r#""skipped":""#)
+        .skip(1)
+        .filter_map(|rest| rest.split_once('"')?.0.parse::<usize>().ok());
+    messages.matches("\"burst ").count() + counts.sum::<usize>()
 }
 
 pub(crate) async fn open_tail(front: &Front) -> reqwest::Upgraded {

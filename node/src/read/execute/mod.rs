@@ -12,6 +12,7 @@ pub(crate) mod service_totals;
 pub(crate) mod errors;
 pub(crate) mod catalog;
 pub(super) mod result_cache;
+pub(crate) mod change_feed;
 mod scattered;
 mod semi_join;
 

@@ -8,6 +8,7 @@ pub(crate) mod time;
 mod parameters;
 mod query;
 mod tail;
+mod tail_cursor;
 mod format;
 mod labels;
 mod fields;
