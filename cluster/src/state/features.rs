@@ -50,6 +50,9 @@ pub enum Feature {
     EntityRefs,
     /// Enables the comparison in [`Command::SetRuleFiles`], which the previous release would skip.
     RuleFileVersions,
+    /// Enables the corrections of the series of rules, which the previous release would take for HA replicas, and the built-in
+    /// alerts, whose group it would not evaluate.
+    AlertGuarantee,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -66,7 +69,8 @@ impl Feature {
             | Feature::LogArrayElements
             | Feature::ContentIdentity
             | Feature::EntityRefs
-            | Feature::RuleFileVersions => 3,
+            | Feature::RuleFileVersions
+            | Feature::AlertGuarantee => 3,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

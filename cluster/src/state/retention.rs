@@ -40,7 +40,7 @@ impl ClusterState {
             .unwrap_or_else(|| self.retention_seconds(signal))
     }
 
-    pub(super) fn own_retention_seconds(&self, tenant: &str, signal: Signal) -> Option<u64> {
+    pub fn own_retention_seconds(&self, tenant: &str, signal: Signal) -> Option<u64> {
         self.tenants.get(tenant)?.limits.retention_seconds.get(&signal).copied()
     }
 

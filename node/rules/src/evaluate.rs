@@ -1,25 +1,19 @@
 //! Evaluates a group: runs each rule's query, advances its alerts, and writes its series.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use oteld_query::promql::{LOOKBACK_MS, Labels, STALE, Sample};
-use oteld_query::template::alert::Context;
-use oteld_query::{QueryError, QueryErrorKind};
+use oteld_query::QueryError;
+use oteld_query::promql::{LOOKBACK_MS, Labels, Sample};
 
-use crate::erasure::{Erasures, QueriedAnnotations};
-use crate::expand::{expand, template_value};
+use crate::erasure::Erasures;
+use crate::expand::{Expander, Expansion};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
+use crate::health::{self, Check, Finding};
 use crate::series::{self, Output};
-use crate::state::{Alert, GroupState, RuleState, is_outage};
+use crate::state::{GroupState, RuleState, is_outage};
 
 /// The longest downtime of all fronts after which alerts are restored. Same as Prometheus' default.
 const OUTAGE_TOLERANCE_MS: i64 = 3_600_000;
-/// Limits on the `query` calls in the templates of one rule evaluation: in total, and in sequence within a template.
-const TEMPLATE_QUERIES_MAX: usize = 1000;
-const TEMPLATE_ROUNDS_MAX: usize = 32;
-/// Maximum number of samples that those queries return in total.
-const TEMPLATE_SAMPLES_MAX: usize = 100_000;
 
 /// The annotation with which an alert passes the warning of its query on to its receivers.
 const WARNING_ANNOTATION: &str = "oteld_warning";
@@ -56,9 +50,31 @@ pub struct Query {
     pub source_tenants: Vec<String>,
 }
 
+impl Query {
+    pub(crate) fn of(rule: &Rule, group: &Group, time_ms: i64) -> Self {
+        Query {
+            language: rule.language,
+            text: rule.expression.clone(),
+            time_ms,
+            lookback_ms: rule.range_ms.unwrap_or(LOOKBACK_MS),
+            source_tenants: group.source_tenants.clone(),
+        }
+    }
+
+    pub(crate) fn promql(text: String, time_ms: i64) -> Self {
+        Query {
+            language: Language::PromQl,
+            text,
+            time_ms,
+            lookback_ms: LOOKBACK_MS,
+            source_tenants: Vec::new(),
+        }
+    }
+}
+
 /// Access to the data of one tenant.
 pub trait Backend: Sync {
-    /// Runs a query. It must fail with [`QueryErrorKind::Unavailable`] if the result may be partial.
+    /// Runs a query. It must fail with [`Unavailable`](oteld_query::QueryErrorKind::Unavailable) if the result may be partial.
     fn query(&self, query: Query) -> impl Future<Output = Result<Answer, QueryError>> + Send;
 
     /// Stores samples with their times in Unix milliseconds. Later queries must see them.
@@ -70,8 +86,11 @@ pub trait Backend: Sync {
     /// Returns whether any group of the tenant has a rule with the same [`RuleKey::identity`].
     fn has_rule(&self, key: RuleKey) -> bool;
 
-    /// Charges further alerts to the group, until its evaluation ends. Fails if the tenant has too many.
-    fn reserve_alerts(&self, bytes: usize) -> Result<(), QueryError>;
+    /// Charges up to `wanted_bytes` of further alerts to the group, until its state is stored, and returns how many. Their
+    /// rule has `held_bytes` already.
+    fn reserve_alerts(&self, held_bytes: usize, wanted_bytes: usize) -> usize;
+
+    fn findings(&self, check: Check) -> Vec<Finding>;
 
     /// Runs CPU-heavy work.
     fn compute<T: Send + 'static>(
@@ -101,11 +120,17 @@ pub struct Evaluator<B> {
 
 /// The parameters of one evaluation of a group.
 #[derive(Clone, Copy)]
-struct Tick<'a> {
-    time_ms: i64,
+pub(crate) struct Tick<'a> {
+    pub time_ms: i64,
     /// The timestamp of the queries and of the written samples.
-    query_ms: i64,
-    group: &'a Group,
+    pub query_ms: i64,
+    pub group: &'a Group,
+}
+
+impl Tick<'_> {
+    pub(crate) fn offset_ms(self) -> i64 {
+        self.time_ms - self.query_ms
+    }
 }
 
 impl<B: Backend> Evaluator<B> {
@@ -139,11 +164,9 @@ impl<B: Backend> Evaluator<B> {
             }
             let mut state = state.unwrap_or_default();
             let lacks_input = reads_any(rule, &incomplete);
-            let answer = self.query(rule, tick).await;
-            state.warning = answer.as_ref().ok().and_then(|answer| answer.warning.clone());
             let output = match rule.kind {
-                RuleKind::Recording => self.record(rule, answer).await,
-                RuleKind::Alerting => self.alert(rule, answer, &mut state, tick, lacks_input).await,
+                RuleKind::Recording => self.record(rule, &mut state.warning, tick).await,
+                RuleKind::Alerting => self.alert(rule, &mut state, tick, lacks_input).await,
             };
             if rule.for_ms > 0 && state.is_restoring(time_ms) {
                 self.open_series.entry(key).or_default().extend(series::as_pending(&state, time_ms));
@@ -165,6 +188,9 @@ impl<B: Backend> Evaluator<B> {
             }
             [state.error, state.write_error] =
                 [error, write_error].map(|error| error.map(|error| error.message));
+            let has_failed =
+                state.error.is_some() || rule.kind == RuleKind::Recording && state.write_error.is_some();
+            state.failing_since_ms = has_failed.then(|| state.failing_since_ms.unwrap_or(time_ms));
             state.elapsed_ms = (self.backend.now_ms() - started_ms).max(0);
             rules.insert(key, state);
         }
@@ -196,127 +222,89 @@ impl<B: Backend> Evaluator<B> {
         let output = match rule.kind {
             RuleKind::Alerting => series::of_alerts(state),
             // Without a stale marker, a series still ends after the lookback period.
-            RuleKind::Recording => self.record(rule, self.query(rule, last).await).await.unwrap_or_default(),
+            RuleKind::Recording => self.record(rule, &mut None, last).await.unwrap_or_default(),
         };
         self.open_series.insert(key, output.into_keys().collect());
     }
 
-    async fn query(&self, rule: &Rule, tick: Tick<'_>) -> Result<Answer, QueryError> {
-        let lookback_ms = rule.range_ms.unwrap_or(LOOKBACK_MS);
-        let query = Query {
-            language: rule.language,
-            text: rule.expression.clone(),
-            time_ms: tick.query_ms,
-            lookback_ms,
-            source_tenants: tick.group.source_tenants.clone(),
-        };
-        let mut answer = self.backend.query(query).await?;
-        if tick.group.limit > 0 && answer.vector.len() > tick.group.limit {
-            let message =
-                format!("exceeded limit of {} with {} series", tick.group.limit, answer.vector.len());
-            return Err(QueryError::new(QueryErrorKind::Limit, message));
-        }
-        if let Some(warning) = answer.warning.as_mut().filter(|warning| warning.len() > WARNING_BYTES_MAX) {
+    /// Runs the query of a rule, and replaces `warning`.
+    async fn query(
+        &self,
+        rule: &Rule,
+        warning: &mut Option<String>,
+        tick: Tick<'_>,
+    ) -> Result<Vector, QueryError> {
+        *warning = None;
+        let answer = self.backend.query(Query::of(rule, tick.group, tick.query_ms)).await?;
+        *warning = answer.warning;
+        if let Some(warning) = warning.as_mut().filter(|warning| warning.len() > WARNING_BYTES_MAX) {
             warning.replace_range(warning.floor_char_boundary(WARNING_BYTES_MAX).., "...");
         }
-        Ok(answer)
+        Ok(answer.vector)
     }
 
-    async fn record(&self, rule: &Rule, answer: Result<Answer, QueryError>) -> Result<Output, QueryError> {
-        let result = answer?.vector;
+    async fn record(
+        &self,
+        rule: &Rule,
+        warning: &mut Option<String>,
+        tick: Tick<'_>,
+    ) -> Result<Output, QueryError> {
+        let result = self.query(rule, warning, tick).await?;
         let rule = rule.clone();
-        self.backend.compute(move || series::recorded(&rule, result)).await
+        let limit = tick.group.limit;
+        self.backend.compute(move || series::recorded(&rule, limit, result)).await
     }
 
     async fn alert(
         &self,
         rule: &Rule,
-        answer: Result<Answer, QueryError>,
         state: &mut RuleState,
         tick: Tick<'_>,
         lacks_input: bool,
     ) -> Result<Output, QueryError> {
-        let current = async {
-            let Answer { vector, warning } = answer?;
-            let mut alerts = self.expand(rule, vector, tick).await?;
-            let queried = QueriedAnnotations::of(rule, tick.time_ms);
-            for alert in alerts.values_mut() {
-                alert.queried.clone_from(&queried);
+        let current = match Check::of(rule) {
+            // These must fire while storage is down, and while the tenant has too many alerts.
+            Some(check) => {
+                let alerts = health::alerts(rule, self.backend.findings(check), tick.time_ms);
+                Ok(Expansion { alerts, omitted: 0 })
             }
-            if let Some(warning) = warning {
-                alerts.values_mut().for_each(|alert| alert.annotations.set(WARNING_ANNOTATION, &warning));
-            }
-            if let bytes @ 1.. = state.growth_bytes(&alerts) {
-                self.backend.reserve_alerts(bytes)?;
-            }
-            if state.is_restoring(tick.time_ms)
-                && alerts.keys().any(|labels| !state.alerts.contains_key(labels))
-            {
-                let selector = promql(series::for_state_selector(rule), tick.query_ms);
-                match self.backend.query(Query { lookback_ms: OUTAGE_TOLERANCE_MS, ..selector }).await {
-                    Err(error) if is_outage(&error) => return Err(error),
-                    // A permanent error must not block the rule.
-                    stored => {
-                        series::restore(&mut alerts, stored.unwrap_or_default().vector, &self.external.labels)
-                    }
-                }
-            }
-            Ok(alerts)
+            None => self.current_alerts(rule, state, tick).await,
         };
-        let current = current.await;
         state.track_outage(lacks_input || current.as_ref().is_err_and(is_outage), tick.time_ms);
-        state.advance(rule, current?, tick.time_ms);
+        let Expansion { alerts, omitted } = current?;
+        state.track_storm(omitted, tick.time_ms);
+        state.advance(rule, alerts, tick.time_ms);
         Ok(series::of_alerts(state))
     }
 
-    /// Expands the templates of a rule, and runs the queries that they contain.
-    async fn expand(
+    /// Returns the result of a rule's query as pending alerts.
+    async fn current_alerts(
         &self,
         rule: &Rule,
-        result: Vector,
+        state: &mut RuleState,
         tick: Tick<'_>,
-    ) -> Result<BTreeMap<Labels, Alert>, QueryError> {
-        if result.is_empty() {
-            return Ok(BTreeMap::new());
+    ) -> Result<Expansion, QueryError> {
+        let result = self.query(rule, &mut state.warning, tick).await?;
+        let active = state.active().map(|(labels, _)| labels.clone()).collect();
+        let expander = Expander { backend: &self.backend, external: &self.external, rule, tick };
+        let Expansion { mut alerts, mut omitted } = expander.alerts(result, active).await?;
+        if let Some(warning) = &state.warning {
+            alerts.values_mut().for_each(|alert| alert.annotations.set(WARNING_ANNOTATION, warning));
         }
-        let External { labels: external_labels, url: external_url } = self.external.clone();
-        let mut context =
-            Context { time_ms: tick.time_ms, external_labels, external_url, ..Context::default() };
-        let shared = Arc::new((rule.clone(), result));
-        let mut rounds = 0;
-        let mut samples = 0;
-        loop {
-            let input = shared.clone();
-            let known = context.queries.len();
-            let alerts;
-            (alerts, context) =
-                self.backend.compute(move || (expand(&input.0, &input.1, &context), context)).await;
-            rounds += 1;
-            for text in context.missing_queries.take().into_iter().take(TEMPLATE_QUERIES_MAX - known) {
-                if rounds > TEMPLATE_ROUNDS_MAX || samples > TEMPLATE_SAMPLES_MAX {
-                    break;
+        omitted += state.truncate(&mut alerts, |held, wanted| self.backend.reserve_alerts(held, wanted));
+
+        if state.is_restoring(tick.time_ms) && alerts.keys().any(|labels| !state.alerts.contains_key(labels))
+        {
+            let selector = Query::promql(series::for_state_selector(rule), tick.query_ms);
+            match self.backend.query(Query { lookback_ms: OUTAGE_TOLERANCE_MS, ..selector }).await {
+                Err(error) if is_outage(&error) => return Err(error),
+                // A permanent error must not block the rule.
+                stored => {
+                    series::restore(&mut alerts, stored.unwrap_or_default().vector, &self.external.labels)
                 }
-                let source_tenants = tick.group.source_tenants.clone();
-                let query = Query { source_tenants, ..promql(text.clone(), tick.query_ms) };
-                let result = match self.backend.query(query).await {
-                    // An error message in a label would replace the alert with another one.
-                    Err(error)
-                        if is_outage(&error) && rule.labels.values().any(|label| label.contains("query")) =>
-                    {
-                        return Err(error);
-                    }
-                    Err(error) => Err(error),
-                    Ok(Answer { vector, .. }) => Ok(Vec::from_iter(
-                        vector.into_iter().map(|(labels, sample)| (labels, template_value(&sample))),
-                    )),
-                };
-                samples += result.as_ref().map_or(0, Vec::len);
-                context.queries.insert(text, result);
-            }
-            if context.queries.len() == known {
-                return alerts;
             }
         }
+        Ok(Expansion { alerts, omitted })
     }
 
     /// Writes the output of a rule, and stale markers for its series that have disappeared.
@@ -324,7 +312,7 @@ impl<B: Backend> Evaluator<B> {
         let open = self.open_series.entry(key).or_default();
         let current = BTreeSet::from_iter(output.keys().cloned());
         // A millisecond earlier, so that a marker never hides the sample of another rule that continues the series.
-        let marker = |labels: &Labels| (labels.clone(), time_ms - 1, Sample::Float(f64::from_bits(STALE)));
+        let marker = |labels: &Labels| (labels.clone(), time_ms - 1, series::stale_marker());
         let mut samples = Vec::from_iter(open.difference(&current).map(marker));
         samples.extend(output.into_iter().map(|(labels, sample)| (labels, time_ms, sample)));
         if !samples.is_empty() {
@@ -375,10 +363,6 @@ pub fn incomplete_metrics(groups: &[(&Group, &GroupState)]) -> BTreeSet<String> 
 pub(crate) fn reads_any(rule: &Rule, metrics: &BTreeSet<String>) -> bool {
     let mut words = rule.expression.split(|c: char| !c.is_alphanumeric() && !"_:.".contains(c));
     !metrics.is_empty() && rule.language == Language::PromQl && words.any(|word| metrics.contains(word))
-}
-
-fn promql(text: String, time_ms: i64) -> Query {
-    Query { language: Language::PromQl, text, time_ms, lookback_ms: LOOKBACK_MS, source_tenants: Vec::new() }
 }
 
 /// Returns the value of a sample; 0 for a native histogram, as in the alerts of Prometheus.

@@ -1,66 +1,168 @@
 //! Turns the result of an alerting rule into alerts, by expanding the templates of its labels and annotations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use oteld_query::QueryError;
 use oteld_query::promql::{Labels, Sample};
 use oteld_query::template::alert::{AlertTemplate, Context, Histogram, SampleValue};
-use oteld_query::{QueryError, QueryErrorKind};
 
-use crate::evaluate::{Vector, float_of};
+use crate::erasure::QueriedAnnotations;
+use crate::evaluate::{Answer, Backend, External, Query, Tick, Vector, float_of};
 use crate::group::Rule;
 use crate::series::insert_unique;
-use crate::state::Alert;
+use crate::state::{Alert, is_outage};
 
-/// Maximum size of the labels and annotations of a rule's active alerts. Every front holds a copy.
+/// Maximum size of a rule's active alerts. Every front holds a copy.
 const ALERT_BYTES_MAX: usize = 8 << 20;
 
-/// Returns one pending alert per sample. The result is provisional if `context` has missing queries afterwards.
-pub(crate) fn expand(
+/// Limits on the `query` calls in the templates of one rule evaluation: in total, and in sequence within a template.
+const TEMPLATE_QUERIES_MAX: usize = 1000;
+const TEMPLATE_ROUNDS_MAX: usize = 32;
+/// Maximum number of samples that those queries return in total.
+const TEMPLATE_SAMPLES_MAX: usize = 100_000;
+
+/// The pending alerts of a result.
+#[derive(Default)]
+pub(crate) struct Expansion {
+    pub alerts: BTreeMap<Labels, Alert>,
+    /// The number of samples that exceed the limits of the rule.
+    pub omitted: usize,
+}
+
+/// Expands the templates of one rule at one time.
+pub(crate) struct Expander<'a, B> {
+    pub backend: &'a B,
+    pub external: &'a External,
+    pub rule: &'a Rule,
+    pub tick: Tick<'a>,
+}
+
+impl<B: Backend> Expander<'_, B> {
+    /// Returns the labels of the alert of each sample.
+    pub(crate) async fn labels(&self, result: Vector) -> Result<Vec<Labels>, QueryError> {
+        let rule = self.rule.clone();
+        self.with_queries(move |context| labels(&rule, &result, context)).await
+    }
+
+    /// Returns as many alerts as the limits allow. Those that are `active` always remain, so that a storm resolves none.
+    pub(crate) async fn alerts(
+        &self,
+        result: Vector,
+        active: BTreeSet<Labels>,
+    ) -> Result<Expansion, QueryError> {
+        if result.is_empty() {
+            return Ok(Expansion::default());
+        }
+        let rule = self.rule.clone();
+        let count_max = if self.tick.group.limit == 0 { usize::MAX } else { self.tick.group.limit };
+        self.with_queries(move |context| alerts(&rule, &result, &active, count_max, context)).await
+    }
+
+    /// Repeats `expand` until its context has the results of all queries that it asks for.
+    async fn with_queries<T: Send + 'static>(
+        &self,
+        expand: impl Fn(&Context) -> Result<T, QueryError> + Send + Sync + 'static,
+    ) -> Result<T, QueryError> {
+        let Expander { backend, rule, tick, .. } = self;
+        let External { labels: external_labels, url: external_url } = self.external.clone();
+        let mut context =
+            Context { time_ms: tick.time_ms, external_labels, external_url, ..Context::default() };
+        let expand = Arc::new(expand);
+        let mut rounds = 0;
+        let mut samples = 0;
+        loop {
+            let expand = expand.clone();
+            let known = context.queries.len();
+            let expanded;
+            (expanded, context) = backend.compute(move || (expand(&context), context)).await;
+            rounds += 1;
+            for text in context.missing_queries.take().into_iter().take(TEMPLATE_QUERIES_MAX - known) {
+                if rounds > TEMPLATE_ROUNDS_MAX || samples > TEMPLATE_SAMPLES_MAX {
+                    break;
+                }
+                let source_tenants = tick.group.source_tenants.clone();
+                let query = Query { source_tenants, ..Query::promql(text.clone(), tick.query_ms) };
+                let result = match backend.query(query).await {
+                    // An error message in a label would replace the alert with another one.
+                    Err(error)
+                        if is_outage(&error) && rule.labels.values().any(|label| label.contains("query")) =>
+                    {
+                        return Err(error);
+                    }
+                    Err(error) => Err(error),
+                    Ok(Answer { vector, .. }) => Ok(Vec::from_iter(
+                        vector.into_iter().map(|(labels, sample)| (labels, template_value(&sample))),
+                    )),
+                };
+                samples += result.as_ref().map_or(0, Vec::len);
+                context.queries.insert(text, result);
+            }
+            if context.queries.len() == known {
+                return expanded;
+            }
+        }
+    }
+}
+
+fn labels(rule: &Rule, result: &Vector, context: &Context) -> Result<Vec<Labels>, QueryError> {
+    let templates = compile(&rule.labels)?;
+    let of_sample = |sample: &(Labels, Sample)| {
+        let mut labels = render(&templates, sample, context, sample.0.without_name());
+        labels.set("alertname", &rule.name);
+        labels
+    };
+    Ok(result.iter().map(of_sample).collect())
+}
+
+fn alerts(
     rule: &Rule,
     result: &Vector,
+    active: &BTreeSet<Labels>,
+    count_max: usize,
     context: &Context,
-) -> Result<BTreeMap<Labels, Alert>, QueryError> {
-    let label_templates = compile(&rule.labels)?;
-    let annotation_templates = compile(&rule.annotations)?;
-    let mut alerts = BTreeMap::new();
+) -> Result<Expansion, QueryError> {
+    let templates = compile(&rule.annotations)?;
+    let queried = QueriedAnnotations::of(rule, context.time_ms);
+    let mut samples = Vec::from_iter(labels(rule, result, context)?.into_iter().zip(result));
+    samples.sort_by_cached_key(|(labels, _)| !active.contains(labels));
+
+    let mut expansion = Expansion::default();
     let mut bytes = 0;
-    for (series, sample) in result {
-        let value = template_value(sample);
-        let apply = |templates: &[(&str, AlertTemplate)], mut target: Labels| {
-            for (name, template) in templates {
-                // As in Prometheus, a broken template must not suppress its alert.
-                let text = template.render(context, series, &value);
-                target
-                    .set(name, &text.unwrap_or_else(|error| format!("<error expanding template: {error}>")));
-            }
-            target
-        };
-        let mut labels = apply(&label_templates, series.without_name());
-        labels.set("alertname", &rule.name);
-        let annotations = apply(&annotation_templates, Labels::default());
-        bytes += labels
-            .iter()
-            .chain(annotations.iter())
-            .map(|(name, value)| name.len() + value.len())
-            .sum::<usize>();
-        if bytes > ALERT_BYTES_MAX {
-            let count = result.len();
-            let mib = ALERT_BYTES_MAX >> 20;
-            let message = format!(
-                "the labels and annotations of {count} alerts exceed {mib} MiB; aggregate the expression"
-            );
-            return Err(QueryError::new(QueryErrorKind::Limit, message));
+    for (labels, sample) in samples {
+        let has_room = bytes < ALERT_BYTES_MAX;
+        if !(has_room && expansion.alerts.len() < count_max || active.contains(&labels)) {
+            expansion.omitted += 1;
+            continue;
         }
-        let inserted = insert_unique(
-            &mut alerts,
-            labels,
-            Alert::pending(annotations, float_of(sample), context.time_ms),
-        );
+        let templates = if has_room { &templates[..] } else { &[] };
+        let annotations = render(templates, sample, context, Labels::default());
+        let mut alert = Alert::pending(annotations, float_of(&sample.1), context.time_ms);
+        alert.queried.clone_from(&queried);
+        bytes += alert.bytes(&labels);
+        let inserted = insert_unique(&mut expansion.alerts, labels, alert);
+        // Labels that wait for the result of a query can still become distinct.
         if context.missing_queries.borrow().is_empty() {
             inserted?;
         }
     }
-    Ok(alerts)
+    Ok(expansion)
+}
+
+/// Sets the expanded `templates` in `target`.
+fn render(
+    templates: &[(&str, AlertTemplate)],
+    (series, sample): &(Labels, Sample),
+    context: &Context,
+    mut target: Labels,
+) -> Labels {
+    let value = template_value(sample);
+    for (name, template) in templates {
+        // As in Prometheus, a broken template must not suppress its alert.
+        let text = template.render(context, series, &value);
+        target.set(name, &text.unwrap_or_else(|error| format!("<error expanding template: {error}>")));
+    }
+    target
 }
 
 /// Converts a sample to the form in which templates see it.

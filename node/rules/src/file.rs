@@ -24,10 +24,9 @@ const TRACEQL_RANGE_MS: i64 = 300_000;
 #[derive(Debug)]
 pub struct RuleFile {
     pub groups: Vec<Group>,
-    pub warnings: Vec<Diagnostic>,
 }
 
-/// An error or a warning.
+/// An error in a file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// Counted from 1.
@@ -42,7 +41,7 @@ impl Diagnostic {
     }
 }
 
-/// Parses a rule file. Without a `language`, that of each expression is detected.
+/// Parses a rule file. `language` applies to the rules that state none; without it, that of each expression is detected.
 ///
 /// # Errors
 /// The first error in the YAML syntax or structure, or else all invalid values, sorted by line.
@@ -61,13 +60,12 @@ pub fn parse(text: &str, language: Option<Language>) -> Result<RuleFile, Vec<Dia
     let mut documents = VecDeque::from_iter(documents.into_iter().flatten());
     let slos = Vec::from_iter(documents.iter_mut().flat_map(|document| document.slos.take()).flatten());
     let nodes = groups_of(documents);
-    let mut validator =
-        Validator { language, prefers_promql: is_prometheus_file(&nodes), ..Validator::default() };
+    let mut validator = Validator { language, ..Validator::default() };
     let mut groups = Vec::from_iter(nodes.iter().map(|node| validator.group(node)));
     groups.extend(slos.iter().filter_map(|node| validator.slo(node)));
-    let Validator { mut errors, warnings, .. } = validator;
+    let mut errors = validator.errors;
     errors.sort_by_key(|error| error.line);
-    if errors.is_empty() { Ok(RuleFile { groups, warnings }) } else { Err(errors) }
+    if errors.is_empty() { Ok(RuleFile { groups }) } else { Err(errors) }
 }
 
 /// Concatenates the groups of all documents. If several Kubernetes manifests have a group of the same name, each gets the
@@ -141,6 +139,8 @@ struct GroupNode {
     _partial_response_strategy: Option<IgnoredAny>,
     /// Mimir's key.
     source_tenants: Option<Vec<String>>,
+    /// Not part of Prometheus' format.
+    language: Option<Language>,
     labels: Pairs,
     rules: Option<Vec<Spanned<RuleNode>>>,
 }
@@ -151,6 +151,8 @@ struct RuleNode {
     record: Option<String>,
     alert: Option<String>,
     expr: Option<Text>,
+    /// Not part of Prometheus' format.
+    language: Option<Language>,
     /// Not part of Prometheus' format.
     range: Option<Text>,
     r#for: Option<Text>,
@@ -163,22 +165,16 @@ struct RuleNode {
 #[derive(Default)]
 struct Validator {
     language: Option<Language>,
-    /// Decides expressions that are valid in both languages.
-    prefers_promql: bool,
     group_names: BTreeSet<String>,
     /// The current group or rule, as the prefix of messages.
     subject: String,
     errors: Vec<Diagnostic>,
-    warnings: Vec<Diagnostic>,
 }
 
 impl Validator {
-    fn diagnostic<T>(&self, node: &Spanned<T>, message: &str) -> Diagnostic {
-        Diagnostic { line: node.referenced.line(), message: format!("{}: {message}", self.subject) }
-    }
-
     fn reject<T>(&mut self, node: &Spanned<T>, message: &str) {
-        self.errors.push(self.diagnostic(node, message));
+        let message = format!("{}: {message}", self.subject);
+        self.errors.push(Diagnostic { line: node.referenced.line(), message });
     }
 
     fn group(&mut self, node: &GroupNode) -> Group {
@@ -215,7 +211,7 @@ impl Validator {
     }
 
     fn rule(&mut self, node: &Spanned<RuleNode>, group: &GroupNode) -> Option<Rule> {
-        let RuleNode { record, alert, expr, range, r#for, keep_firing_for, labels, annotations } =
+        let RuleNode { record, alert, expr, language, range, r#for, keep_firing_for, labels, annotations } =
             &node.value;
         self.subject = format!("group {:?}", group.name.value);
         let (kind, name) = match [record, alert].map(|name| name.clone().filter(|name| !name.is_empty())) {
@@ -231,7 +227,7 @@ impl Validator {
             self.reject(node, "`expr` is missing");
             return None;
         };
-        let language = self.expression(expr);
+        let language = self.expression(expr, language.or(group.language).or(self.language));
         let rule = Rule {
             kind,
             name,
@@ -245,6 +241,7 @@ impl Validator {
                 .flat_map(|labels| self.pairs("label", labels, kind))
                 .collect(),
             annotations: self.pairs("annotation", annotations, kind),
+            loaded_at_ms: 0,
         };
         if kind == RuleKind::Recording {
             if rule.for_ms != 0 || rule.keep_firing_for_ms != 0 || !rule.annotations.is_empty() {
@@ -295,18 +292,19 @@ impl Validator {
     }
 
     /// Validates an expression and returns its language.
-    fn expression(&mut self, node: &Text) -> Language {
+    fn expression(&mut self, node: &Text, stated: Option<Language>) -> Language {
         let text = node.value.trim();
         let promql = plan_promql(text);
         let logql = plan_logql(text);
-        let language = self.language.unwrap_or_else(|| match (&promql, &logql) {
+        let language = stated.unwrap_or_else(|| match (&promql, &logql) {
             // Such as `rate({app="a"}[5m])`.
             (Ok(_), Ok(plan)) if plan.request().is_some() && !text.contains("__name__") => {
-                let language = if self.prefers_promql { Language::PromQl } else { Language::LogQl };
-                let message =
-                    format!("valid in both languages, and treated as {}; see `--language`", language.name());
-                self.warnings.push(self.diagnostic(node, &message));
-                language
+                self.reject(
+                    node,
+                    "the expression is valid in both PromQL and LogQL; add `language: logql` or `language: promql` to the \
+                     rule or its group, or pass --language",
+                );
+                Language::LogQl
             }
             (Err(_), Ok(_)) => Language::LogQl,
             (Err(_), Err(_)) if resembles_traceql(text) => Language::TraceQl,
@@ -344,15 +342,6 @@ fn slo_group(slo: &Slo) -> Result<Group, QueryError> {
         AlertTemplate::parse(text).map_err(|error| QueryError::bad(format!("label {name:?}: {error}")))?;
     }
     Ok(objective.group())
-}
-
-/// Returns whether all expressions other than TraceQL are PromQL, and some are not also LogQL.
-fn is_prometheus_file(groups: &[GroupNode]) -> bool {
-    let rules = groups.iter().flat_map(|group| group.rules.iter().flatten());
-    let expressions = rules.filter_map(|rule| rule.value.expr.as_ref());
-    let mut expressions = expressions.filter(|node| check_traceql(&node.value).is_err());
-    expressions.clone().all(|node| plan_promql(&node.value).is_ok())
-        && expressions.any(|node| plan_logql(&node.value).is_err())
 }
 
 fn plan_promql(text: &str) -> Result<promql::Plan, QueryError> {
@@ -443,6 +432,11 @@ mod tests {
             ("  - alert: A\n    expr: up\n    expr: up\n", 6, "duplicate"),
             ("  - alert: A\n    expr: up\n    labels:\n      a: '{{ $lables }}'\n", 7, "undefined variable"),
             ("  - alert: A\n    expr: up\n    labels:\n      __name__: b\n", 7, "invalid label name"),
+            (
+                "  - alert: A\n    expr: rate({app=`a`}[1m])\n  - {alert: B, expr: up}\n",
+                5,
+                "`language: logql`",
+            ),
             ("  - alert: A\n", 4, "`expr` is missing"),
             ("  - alert: A\n    record: b\n    expr: up\n", 4, "exactly one"),
             ("  - record: a\n    expr: up\n    for: 1m\n", 4, "only an alerting rule"),
@@ -496,22 +490,18 @@ mod tests {
     #[test]
     fn the_language_is_detected_unless_it_is_given() {
         use Language::{LogQl, PromQl, TraceQl};
-        for (expression, given, expected, warnings) in [
-            ("rate(requests[1m])", None, PromQl, 0),
-            ("rate({app=`a`}[1m])\n  - {alert: B, expr: up}", None, PromQl, 1),
-            ("vector(1)", None, PromQl, 0),
-            ("({ status = error } | rate()) / ({} | rate()) > 0.1", None, TraceQl, 0),
-            (r#"rate({__name__="requests"}[1m])"#, None, PromQl, 0),
-            (r#"rate({app="a"} != "x" [1m])"#, None, LogQl, 0),
-            (r#"rate({app="a"}[1m])"#, None, LogQl, 1),
-            (r#"rate({app="a"}[1m])"#, Some(PromQl), PromQl, 0),
+        for (expression, given, expected) in [
+            ("rate(requests[1m])", None, PromQl),
+            ("vector(1)", None, PromQl),
+            ("({ status = error } | rate()) / ({} | rate()) > 0.1", None, TraceQl),
+            (r#"rate({__name__="requests"}[1m])"#, None, PromQl),
+            (r#"rate({app="a"} != "x" [1m])"#, None, LogQl),
+            (r#"rate({app="a"}[1m])"#, Some(PromQl), PromQl),
+            ("rate({app=`a`}[1m])\n    language: logql\n  language: promql", None, LogQl),
+            ("rate({app=`a`}[1m])\n  language: logql", Some(PromQl), LogQl),
         ] {
             let file = parse(&format!("{HEAD}  - alert: A\n    expr: {expression}\n"), given).unwrap();
-            assert_eq!(
-                (file.groups[0].rules[0].language, file.warnings.len()),
-                (expected, warnings),
-                "{expression}"
-            );
+            assert_eq!(file.groups[0].rules[0].language, expected, "{expression}");
         }
     }
 }

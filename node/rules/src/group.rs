@@ -16,7 +16,7 @@ pub struct Group {
     pub interval_ms: Option<i64>,
     /// How far the query time lags behind the evaluation time. `None` selects the configured default.
     pub query_offset_ms: Option<i64>,
-    /// Maximum number of series in the result of each rule; 0 means unlimited.
+    /// Maximum number of series or alerts of each rule; 0 means unlimited.
     pub limit: usize,
     /// The tenants that the expressions read, instead of the one that owns the group and receives its output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -42,6 +42,13 @@ pub struct Rule {
     /// Includes the labels of the group. In an alerting rule, the values are templates.
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
+    /// Since this time in Unix milliseconds, the rule has had this meaning. Earlier steps are never evaluated.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub loaded_at_ms: i64,
+}
+
+fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +83,7 @@ impl Rule {
             keep_firing_for_ms: 0,
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
+            loaded_at_ms: 0,
         }
     }
 }
@@ -101,6 +109,22 @@ impl Group {
             let hash = xxh3_64(&to_json(&(rule.kind, &rule.name, &rule.labels)));
             (RuleKey(hash, *counts.entry(hash).and_modify(|count| *count += 1).or_insert(0)), rule)
         })
+    }
+}
+
+/// Sets [`Rule::loaded_at_ms`] in the groups of a file that replaces `previous` at `now_ms`.
+pub fn set_load_times(groups: &mut [Group], previous: &[Group], now_ms: i64) {
+    let timing =
+        |of: &Group| (of.name.clone(), of.interval_ms, of.query_offset_ms, of.source_tenants.clone());
+    let meaning = |of: &Rule| (of.language, of.expression.clone(), of.range_ms, of.for_ms);
+    for group in groups {
+        let same_group = previous.iter().find(|other| timing(other) == timing(group));
+        let old = BTreeMap::from_iter(same_group.into_iter().flat_map(Group::keyed_rules));
+        let keys = Vec::from_iter(group.keyed_rules().map(|(key, _)| key));
+        for (key, rule) in keys.iter().zip(&mut group.rules) {
+            let same_rule = old.get(key).filter(|other| meaning(other) == meaning(rule));
+            rule.loaded_at_ms = same_rule.map_or(now_ms, |other| other.loaded_at_ms);
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use oteld_query::promql::{Labels, Matcher, MatrixSeries};
 
 use crate::notification::AlertSelector;
-use crate::series::FOR_STATE;
+use crate::series::{ALERTS, FOR_STATE};
 
 /// A run of evaluations at which an alert fired. All times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,7 +19,7 @@ pub struct PastEpisode {
 
 /// Returns the selectors of the two arguments of [`past_episodes`].
 pub fn history_selectors(selector: &AlertSelector) -> [Vec<Matcher>; 2] {
-    ["ALERTS", FOR_STATE].map(|metric| selector.of_metric(metric))
+    [ALERTS, FOR_STATE].map(|metric| selector.of_metric(metric))
 }
 
 /// Returns the episodes, the latest start first. The series must have no stale markers.

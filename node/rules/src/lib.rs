@@ -2,18 +2,20 @@
 //!
 //! [`parse`] validates a file and returns its [`Group`]s. A [`Schedule`] gives the evaluation times of a group. At each of
 //! them, an [`Evaluator`] computes the next [`GroupState`] from the previous one, so any front that has the state can
-//! continue. The crate has no clock and does no I/O: the caller provides a [`Backend`]. [`notification`] decides who is told
-//! about the alerts.
+//! continue. A [`Reviser`] evaluates past steps again after late data. The crate has no clock and does no I/O: the caller
+//! provides a [`Backend`]. [`notification`] decides who is told about the alerts.
 
 mod file;
 mod slo;
 mod anomalies;
+mod health;
 mod group;
 mod schedule;
 mod evaluate;
 mod expand;
 mod series;
 mod state;
+mod revision;
 mod history;
 mod erasure;
 pub mod notification;
@@ -22,8 +24,10 @@ pub use anomalies::{ANOMALY_EXPRESSION, ANOMALY_METRIC, anomaly_group};
 pub use erasure::{Erasure, Erasures};
 pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
 pub use file::{Diagnostic, RuleFile, parse};
-pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode};
+pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode, set_load_times};
+pub use health::{Check, Finding, HEALTH_GROUP, HEALTH_LABEL, alert_storms, failing_rules, health_group};
 pub use history::{PastEpisode, history_selectors, past_episodes};
+pub use revision::{History, LATENESS_MS_MAX, REVISION_PAUSE_MS_MAX, Reviser, Revision};
 pub use schedule::Schedule;
 pub use slo::{Objective, SLO_LABEL};
 pub use state::{Alert, AlertState, GroupState, RuleState};

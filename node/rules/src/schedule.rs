@@ -1,5 +1,7 @@
 //! The evaluation times of a group. They are the same on every front, so a repeated evaluation writes the same points.
 
+use oteld_query::promql::Timeline;
+
 /// Maximum number of evaluations with which a front catches up after it takes over a group.
 const CATCH_UP_MAX: i64 = 30;
 /// Older evaluations are not made up, because they would delay the current one.
@@ -21,6 +23,28 @@ impl Schedule {
     /// Returns the first time after `now_ms`.
     pub fn next(self, now_ms: i64) -> i64 {
         now_ms - (now_ms - self.phase_ms).rem_euclid(self.interval_ms) + self.interval_ms
+    }
+
+    /// Returns the schedule of the queries of a group with this `query_offset`.
+    #[must_use]
+    pub fn earlier_by(self, offset_ms: i64) -> Self {
+        Schedule { phase_ms: self.phase_ms - offset_ms, ..self }
+    }
+
+    /// Returns whether the two schedules have a time in common.
+    pub fn meets(self, other: Schedule) -> bool {
+        let mut divisor = self.interval_ms;
+        let mut remainder = other.interval_ms;
+        while remainder > 0 {
+            (divisor, remainder) = (remainder, divisor % remainder);
+        }
+        (self.phase_ms - other.phase_ms) % divisor == 0
+    }
+
+    /// Returns the times in `first_ms..=last_ms`.
+    pub(crate) fn steps(self, first_ms: i64, last_ms: i64) -> Timeline {
+        let step_ms = self.interval_ms;
+        Timeline { start_ms: self.next(first_ms - 1), end_ms: self.next(last_ms) - step_ms, step_ms }
     }
 
     /// Returns the number of times in `(last_ms, now_ms]`.

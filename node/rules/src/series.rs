@@ -2,28 +2,47 @@
 
 use std::collections::BTreeMap;
 
-use oteld_query::QueryError;
-use oteld_query::promql::{Labels, Sample};
+use oteld_query::promql::{Labels, STALE, Sample};
+use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::evaluate::{Vector, float_of};
 use crate::group::Rule;
-use crate::state::{Alert, RuleState};
+use crate::state::{Alert, AlertState, RuleState};
 
+pub(crate) const ALERTS: &str = "ALERTS";
 /// The value of this metric is the time at which an alert became active, in Unix seconds.
 pub(crate) const FOR_STATE: &str = "ALERTS_FOR_STATE";
 
 /// The samples of one rule evaluation.
 pub(crate) type Output = BTreeMap<Labels, Sample>;
 
-/// Applies the name and labels of a recording rule to its result.
-pub(crate) fn recorded(rule: &Rule, result: Vector) -> Result<Output, QueryError> {
+pub(crate) fn stale_marker() -> Sample {
+    Sample::Float(f64::from_bits(STALE))
+}
+
+/// Returns the output of a recording rule in a group with this `limit`.
+pub(crate) fn recorded(rule: &Rule, limit: usize, result: Vector) -> Result<Output, QueryError> {
+    check_limit(limit, result.len())?;
     let mut output = Output::new();
-    for (mut labels, sample) in result {
-        labels.set("__name__", &rule.name);
-        rule.labels.iter().for_each(|(name, value)| labels.set(name, value));
-        insert_unique(&mut output, labels, sample)?;
+    for (labels, sample) in result {
+        insert_unique(&mut output, recorded_labels(rule, labels), sample)?;
     }
     Ok(output)
+}
+
+/// Applies the name and labels of a recording rule to a series of its result.
+pub(crate) fn recorded_labels(rule: &Rule, mut labels: Labels) -> Labels {
+    labels.set("__name__", &rule.name);
+    rule.labels.iter().for_each(|(name, value)| labels.set(name, value));
+    labels
+}
+
+pub(crate) fn check_limit(limit: usize, series: usize) -> Result<(), QueryError> {
+    if limit > 0 && series > limit {
+        let message = format!("exceeded limit of {limit} with {series} series");
+        return Err(QueryError::new(QueryErrorKind::Limit, message));
+    }
+    Ok(())
 }
 
 pub(crate) fn insert_unique<T>(
@@ -32,31 +51,36 @@ pub(crate) fn insert_unique<T>(
     value: T,
 ) -> Result<(), QueryError> {
     if map.contains_key(&labels) {
-        return Err(QueryError::bad(format!(
-            "several series become {labels} when the rule's labels are applied"
-        )));
+        return Err(collision(&labels));
     }
     map.insert(labels, value);
     Ok(())
 }
 
-/// Returns the `ALERTS` and `ALERTS_FOR_STATE` samples of a rule.
+pub(crate) fn collision(labels: &Labels) -> QueryError {
+    QueryError::bad(format!("several series become {labels} when the rule's labels are applied"))
+}
+
+/// Returns the `ALERTS` and `ALERTS_FOR_STATE` samples of a rule. A late alert has its samples at the steps of its episode.
 pub(crate) fn of_alerts(state: &RuleState) -> Output {
-    let samples = state.active().flat_map(|(labels, alert)| {
-        let sample = |more: &[(&str, &str)], value| {
-            (Labels::from_iter(more.iter().copied().chain(labels.iter())), Sample::Float(value))
-        };
-        [
-            sample(&[("__name__", "ALERTS"), ("alertstate", alert.state().name())], 1.0),
-            sample(&[("__name__", FOR_STATE)], (alert.active_at_ms / 1000) as f64),
-        ]
-    });
-    samples.collect()
+    let current =
+        state.active().filter(|(_, alert)| alert.late_ms.is_none() || alert.absent_since_ms.is_none());
+    current.flat_map(|(labels, alert)| of_alert(labels, alert.state(), alert.active_at_ms)).collect()
+}
+
+pub(crate) fn of_alert(labels: &Labels, state: AlertState, active_at_ms: i64) -> [(Labels, Sample); 2] {
+    let sample = |more: &[(&str, &str)], value| {
+        (Labels::from_iter(more.iter().copied().chain(labels.iter())), Sample::Float(value))
+    };
+    [
+        sample(&[("__name__", ALERTS), ("alertstate", state.name())], 1.0),
+        sample(&[("__name__", FOR_STATE)], (active_at_ms / 1000) as f64),
+    ]
 }
 
 /// Yields the `ALERTS` series that end because their alerts fired at `time_ms`.
 pub(crate) fn as_pending(state: &RuleState, time_ms: i64) -> impl Iterator<Item = Labels> {
-    let pending = [("__name__", "ALERTS"), ("alertstate", "pending")];
+    let pending = [("__name__", ALERTS), ("alertstate", "pending")];
     state
         .active()
         .filter(move |(_, alert)| alert.fired_at_ms == Some(time_ms))

@@ -1,22 +1,27 @@
 //! The alert state machine. Fronts send these types to each other, so their serialized names must not change.
 //!
-//! Invariant: only a successful evaluation changes an alert. All times are Unix milliseconds.
+//! Invariant: only a successful evaluation or revision changes an alert. All times are Unix milliseconds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use chrono::{DateTime, SecondsFormat};
 use oteld_query::promql::Labels;
 use oteld_query::{QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
 use crate::erasure::{Erasures, QueriedAnnotations};
 use crate::group::{Rule, RuleKey};
+use crate::revision::{Revision, RuleRevision};
 
 /// How long a resolution is resent. Alertmanager ignores one that is ahead of its clock.
 const RESOLVED_RETENTION_MS: i64 = 5 * 60_000;
 /// After an outage, senders and recording rules need time to deliver current data. Active alerts are held for as long as
 /// the outage lasted, up to this limit.
 const RECOVERY_MS_MAX: i64 = 5 * 60_000;
+
+/// The annotation that says when the condition of a late alert held.
+const LATE_ANNOTATION: &str = "oteld_late";
 
 /// The outcome of a group's latest evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -46,6 +51,26 @@ pub struct RuleState {
     pub(crate) outage_ms: Option<Range<i64>>,
     /// No alert resolves before this time.
     hold_until_ms: i64,
+    /// The first of the consecutive evaluations that have a [`RuleState::failure`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failing_since_ms: Option<i64>,
+    /// The latest evaluations that omitted alerts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) storm: Option<Storm>,
+    /// The reason why the latest revision left out some steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revision_error: Option<String>,
+    /// The time of the latest revision that changed this state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    revised_at_ms: Option<i64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Storm {
+    /// The first and the last of these evaluations.
+    pub time_ms: Range<i64>,
+    /// The number of alerts that the last one omitted.
+    pub omitted: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -62,6 +87,9 @@ pub struct Alert {
     pub resolved_at_ms: Option<i64>,
     /// The alert does not resolve before this time.
     hold_until_ms: i64,
+    /// The first and the last evaluation time at which only a revision found the alert firing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) late_ms: Option<Range<i64>>,
 }
 
 /// Ordered by severity.
@@ -93,7 +121,25 @@ impl Alert {
             absent_since_ms: None,
             resolved_at_ms: None,
             hold_until_ms: 0,
+            late_ms: None,
         }
+    }
+
+    /// Extends [`Alert::late_ms`] and its annotation.
+    pub(crate) fn add_late(&mut self, Range { start, end }: Range<i64>) {
+        let late_ms =
+            self.late_ms.take().map_or(start..end, |known| known.start.min(start)..known.end.max(end));
+        let [from, to] = [late_ms.start, late_ms.end].map(|time_ms| {
+            DateTime::from_timestamp_millis(time_ms)
+                .unwrap_or_default()
+                .to_rfc3339_opts(SecondsFormat::Secs, true)
+        });
+        let when = if from == to { format!("at {to}") } else { format!("from {from} to {to}") };
+        self.annotations.set(
+            LATE_ANNOTATION,
+            &format!("The condition held {when}, according to data that arrived later."),
+        );
+        self.late_ms = Some(late_ms);
     }
 
     /// Estimates the memory of the alert with these `labels`.
@@ -118,12 +164,38 @@ impl GroupState {
 
     /// Estimates the memory of all alerts.
     pub fn alert_bytes(&self) -> usize {
-        self.rules.values().flat_map(|rule| &rule.alerts).map(|(labels, alert)| alert.bytes(labels)).sum()
+        self.rules.values().map(RuleState::alert_bytes).sum()
     }
 
-    /// Yields the time at which the alerts of each rule were computed.
-    pub fn progress(&self) -> impl Iterator<Item = Option<i64>> {
-        self.rules.values().map(|rule| rule.advanced_at_ms)
+    /// Yields the times at which the alerts of each rule were computed.
+    pub fn progress(&self) -> impl Iterator<Item = [Option<i64>; 2]> {
+        self.rules.values().map(RuleState::progress)
+    }
+
+    /// Fires the late alerts of a revision for at least `time_ms`, which starts now. `reserve` is
+    /// [`Backend::reserve_alerts`](crate::Backend::reserve_alerts). Returns whether the state has changed.
+    pub fn apply(
+        &mut self,
+        revision: Revision,
+        time_ms: Range<i64>,
+        reserve: impl Fn(usize, usize) -> usize,
+    ) -> bool {
+        let mut has_changed = false;
+        for (key, RuleRevision { mut late, error }) in revision.0 {
+            let Some(rule) = self.rules.get_mut(&key) else { continue };
+            // The next revision finds those that do not fit again.
+            rule.truncate(&mut late, &reserve);
+            if late.is_empty() && error == rule.revision_error {
+                continue;
+            }
+            for (labels, alert) in late {
+                rule.announce(labels, alert, &time_ms);
+            }
+            rule.revision_error = error;
+            rule.revised_at_ms = Some(time_ms.start);
+            has_changed = true;
+        }
+        has_changed
     }
 
     /// Keeps each alert that fired after `published_ms` firing for as long as its notification is late at `now_ms`.
@@ -147,9 +219,7 @@ impl GroupState {
     /// behind a network partition keeps producing failed evaluations with outdated alerts.
     pub fn merge(&mut self, older: &GroupState) {
         for (key, rule) in &mut self.rules {
-            if let Some(other) =
-                older.rules.get(key).filter(|other| other.advanced_at_ms > rule.advanced_at_ms)
-            {
+            if let Some(other) = older.rules.get(key).filter(|other| other.progress() > rule.progress()) {
                 rule.clone_from(other);
             }
         }
@@ -183,6 +253,23 @@ impl RuleState {
         self.started_at_ms.is_none_or(|started_ms| time_ms - started_ms <= RECOVERY_MS_MAX)
     }
 
+    fn progress(&self) -> [Option<i64>; 2] {
+        [self.advanced_at_ms, self.revised_at_ms]
+    }
+
+    /// Returns the earliest evaluation time that may be revised at `time_ms`; `None` if there is none. After an outage or a
+    /// restart, a revision waits until senders have caught up, or it would take their backlog for missing data.
+    pub(crate) fn revisable_from_ms(&self, time_ms: i64) -> Option<i64> {
+        if self.error.is_some() || !self.has_current_data(time_ms) {
+            return None;
+        }
+        if self.is_restoring(time_ms) { self.started_at_ms } else { Some(0) }
+    }
+
+    fn has_current_data(&self, time_ms: i64) -> bool {
+        self.outage_ms.is_none() && time_ms >= self.hold_until_ms
+    }
+
     /// Returns the time until which this state may lack an alert that was firing at `fired_ms`, according to an earlier
     /// state. All fronts may have been down between the two, which counts as an outage.
     pub(crate) fn may_lack_until_ms(&self, fired_ms: i64) -> i64 {
@@ -210,17 +297,78 @@ impl RuleState {
         }
     }
 
-    /// Returns the most bytes that [`Self::advance`] adds. Alerts that are absent from `current` can remain.
-    pub(crate) fn growth_bytes(&self, current: &BTreeMap<Labels, Alert>) -> usize {
-        let added: usize = current.iter().map(|(labels, alert)| alert.bytes(labels)).sum();
-        let replaced = self.alerts.iter().filter(|(labels, _)| current.contains_key(labels));
-        added.saturating_sub(replaced.map(|(labels, alert)| alert.bytes(labels)).sum())
+    /// Removes the new alerts of `current` for which `reserve` grants no memory, and returns their number. Known alerts whose
+    /// annotations have outgrown it keep their previous ones.
+    pub(crate) fn truncate(
+        &self,
+        current: &mut BTreeMap<Labels, Alert>,
+        reserve: impl FnOnce(usize, usize) -> usize,
+    ) -> usize {
+        // Alerts that are absent from `current` can remain, so they free nothing.
+        let growth = |labels: &Labels, alert: &Alert| {
+            alert.bytes(labels).saturating_sub(self.alerts.get(labels).map_or(0, |known| known.bytes(labels)))
+        };
+        let wanted: usize = current.iter().map(|(labels, alert)| growth(labels, alert)).sum();
+        if wanted == 0 {
+            return 0;
+        }
+        let mut free = reserve(self.alert_bytes(), wanted);
+        let count = current.len();
+        current.retain(|labels, alert| {
+            match (free.checked_sub(growth(labels, alert)), self.alerts.get(labels)) {
+                (Some(rest), _) => free = rest,
+                (None, Some(known)) => alert.annotations.clone_from(&known.annotations),
+                (None, None) => return false,
+            }
+            true
+        });
+        count - current.len()
+    }
+
+    fn alert_bytes(&self) -> usize {
+        self.alerts.iter().map(|(labels, alert)| alert.bytes(labels)).sum()
+    }
+
+    /// Records that the evaluation at `time_ms` leaves out some alerts. It must precede [`Self::advance`].
+    pub(crate) fn track_storm(&mut self, omitted: usize, time_ms: i64) {
+        if omitted > 0 {
+            let ongoing = self.storm.take().filter(|storm| Some(storm.time_ms.end) == self.advanced_at_ms);
+            let start_ms = ongoing.map_or(time_ms, |storm| storm.time_ms.start);
+            self.storm = Some(Storm { time_ms: start_ms..time_ms, omitted });
+        }
+    }
+
+    /// Makes the alert that a revision has found fire for at least `time_ms`.
+    fn announce(&mut self, labels: Labels, late: Alert, time_ms: &Range<i64>) {
+        let Some(late_ms) = late.late_ms.clone() else { return };
+        let mut alert =
+            match self.alerts.remove(&labels).filter(|known| known.state() != AlertState::Inactive) {
+                Some(known) if known.absent_since_ms.is_none() => known,
+                Some(known) => {
+                    Alert { annotations: late.annotations, queried: late.queried, value: late.value, ..known }
+                }
+                None => Alert { absent_since_ms: self.advanced_at_ms, ..late },
+            };
+        alert.active_at_ms = alert.active_at_ms.min(late.active_at_ms);
+        alert.fired_at_ms.get_or_insert(time_ms.start);
+        alert.hold_until_ms = alert.hold_until_ms.max(time_ms.end);
+        alert.add_late(late_ms);
+        if self.is_barely_late(&alert) {
+            alert.annotations.set(LATE_ANNOTATION, "");
+        }
+        self.alerts.insert(labels, alert);
+    }
+
+    /// Returns whether only the latest evaluation has missed an alert, as happens with any sender's delay. If the next one
+    /// confirms it, it is an ordinary alert.
+    fn is_barely_late(&self, alert: &Alert) -> bool {
+        alert.late_ms.as_ref().is_some_and(|late_ms| Some(late_ms.start) == self.advanced_at_ms)
     }
 
     /// Applies the result of the expression at `time_ms`, given as pending alerts.
     pub(crate) fn advance(&mut self, rule: &Rule, mut current: BTreeMap<Labels, Alert>, time_ms: i64) {
         // During an outage or a hold, an absent series does not prove that its condition has ended.
-        let may_resolve = self.outage_ms.is_none() && time_ms >= self.hold_until_ms;
+        let may_resolve = self.has_current_data(time_ms);
         for (labels, mut previous) in std::mem::take(&mut self.alerts) {
             match (current.get_mut(&labels), previous.state()) {
                 // A resolved alert that returns starts over, and a pending alert that disappears is dropped.
@@ -228,7 +376,10 @@ impl RuleState {
                 (None, AlertState::Pending) if may_resolve => {}
                 (Some(alert), _) => {
                     (alert.active_at_ms, alert.fired_at_ms) = (previous.active_at_ms, previous.fired_at_ms);
-                    alert.hold_until_ms = previous.hold_until_ms;
+                    if !self.is_barely_late(&previous) {
+                        alert.hold_until_ms = previous.hold_until_ms;
+                        previous.late_ms.into_iter().for_each(|late_ms| alert.add_late(late_ms));
+                    }
                 }
                 (None, _) => {
                     let absent_ms = time_ms - *previous.absent_since_ms.get_or_insert(time_ms);

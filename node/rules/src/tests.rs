@@ -66,9 +66,12 @@ impl Backend for Arc<Mutex<Storage>> {
         work()
     }
 
-    fn reserve_alerts(&self, _: usize) -> Result<(), QueryError> {
-        let is_full = self.lock().has_too_many_alerts;
-        if is_full { Err(QueryError::new(QueryErrorKind::Limit, "too many alerts")) } else { Ok(()) }
+    fn reserve_alerts(&self, _: usize, wanted_bytes: usize) -> usize {
+        if self.lock().has_too_many_alerts { 0 } else { wanted_bytes }
+    }
+
+    fn findings(&self, _: Check) -> Vec<Finding> {
+        Vec::new()
     }
 
     fn has_rule(&self, _: RuleKey) -> bool {
@@ -327,7 +330,7 @@ fn colliding_labels_and_excess_series_fail_the_rule() {
     for (rule, limit, message) in [
         ("{record: copy, expr: input, labels: {host: same}}", 0, "several series"),
         ("{alert: A, expr: input, labels: {host: ''}}", 0, "several series"),
-        ("{alert: A, expr: input}", 1, "exceeded limit of 1 with 2"),
+        ("{record: copy, expr: input}", 1, "exceeded limit of 1 with 2"),
     ] {
         let mut world = World::new(rule);
         world.group.limit = limit;
@@ -357,5 +360,69 @@ fn tenant_at_its_limit_keeps_and_resolves_alerts_but_adds_none() {
     assert_eq!([true, false].map(|has_input| world.step(has_input)), [Firing, Inactive]);
     assert_eq!(world.state.failures(), 0);
     world.set(&[("__name__", "input"), ("host", "b")], 1.0);
-    assert_eq!((world.step(false), world.state.failures()), (Inactive, 1));
+    assert_eq!((world.step(false), world.state.failures()), (Inactive, 0));
+    assert_eq!(summaries(alert_storms("f", &world.group, &world.state)), [storm(1, 1)]);
+}
+
+fn summaries(findings: Vec<Finding>) -> Vec<String> {
+    findings.into_iter().map(|finding| finding.summary).collect()
+}
+
+fn storm(total: usize, rest: usize) -> String {
+    format!("The rule A has {total} alerts, and {rest} of them are not announced")
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// In each minute, some of the hosts are down. The model knows only their number, and which alerts fired before.
+    #[test]
+    fn storm_keeps_the_firing_alerts_and_counts_the_rest(
+        limit in 1..6_usize,
+        minutes in prop::collection::vec(prop::collection::btree_set(0..10_u8, 0..10), 1..12),
+    ) {
+        let mut world = World::new("{alert: A, expr: input, labels: {team: shop, on: '{{ $labels.host }}'}}");
+        world.group.limit = limit;
+        let mut firing = BTreeSet::new();
+        for down in minutes {
+            for host in 0..10 {
+                let value = if down.contains(&host) { 1.0 } else { f64::from_bits(STALE) };
+                world.set(&[("__name__", "input"), ("host", &host.to_string())], value);
+            }
+            world.step(false);
+            let hosts = world.first_rule().active().map(|(labels, _)| labels.get("host").parse::<u8>().unwrap());
+            let before = std::mem::replace(&mut firing, hosts.collect());
+            prop_assert!(firing.is_subset(&down) && (&before & &down).is_subset(&firing));
+            prop_assert_eq!(firing.len(), down.len().min(limit));
+
+            let findings = alert_storms("f", &world.group, &world.state);
+            for finding in &findings {
+                prop_assert_eq!([finding.labels.get("team"), finding.labels.get("on")], ["shop", ""]);
+            }
+            let expected = (down.len() > limit).then(|| storm(down.len(), down.len() - limit));
+            prop_assert_eq!(summaries(findings), Vec::from_iter(expected));
+        }
+    }
+}
+
+#[test]
+fn alerts_beyond_the_memory_of_a_rule_are_counted() {
+    let mut world =
+        World::new(&format!("{{alert: A, expr: input, annotations: {{a: {}}}}}", "x".repeat(4000)));
+    (0..3000).for_each(|host| world.set(&[("__name__", "input"), ("host", &host.to_string())], 1.0));
+    assert_eq!(world.step(false), Firing);
+    assert!((1500..2100).contains(&world.first_rule().active().count()));
+    assert_eq!(summaries(alert_storms("f", &world.group, &world.state)), [storm(3000, 2000)]);
+}
+
+#[test]
+fn rule_is_reported_while_it_keeps_failing() {
+    let mut world = World::new("{record: copy, expr: input}");
+    let reports = [true, false, true, true, true, false].map(|fails| {
+        world.storage.lock().unavailable = fails.then_some("input").into_iter().collect();
+        world.step(true);
+        summaries(failing_rules("f", &world.group, &world.state, MINUTE)).concat()
+    });
+    let report = "Cannot evaluate the rule copy: no quorum";
+    assert_eq!(reports, ["", "", "", report, report, ""]);
 }

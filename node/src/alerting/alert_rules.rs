@@ -17,8 +17,6 @@ use crate::gatherer::{AdminError, Gatherer};
 /// The limits of a tenant do not apply to rules, so users can add none that runs more often. The metadata limits their number.
 const INTERVAL: &str = "1m";
 const RULE_BYTES_MAX: usize = 8 << 10;
-/// Maximum number of alerts of one rule.
-const ALERTS_MAX: usize = 1000;
 
 /// A rule file that a user saves.
 struct UserFile {
@@ -47,7 +45,7 @@ pub(super) async fn save(
         tenant,
         name: format!("{CONSOLE_FILE_PREFIX}{name}"),
         subject: format!("the alert {name:?}"),
-        content: json!({ "groups": [{ "name": name, "interval": INTERVAL, "limit": ALERTS_MAX, "rules": [rule] }] }),
+        content: json!({ "groups": [{ "name": name, "interval": INTERVAL, "rules": [rule] }] }),
         language,
         may_replace: replace,
         version,

@@ -45,8 +45,15 @@ impl Gatherer {
         let tenant = check_tenant(&tenant)?;
         let language = language.map(|name| name.parse::<oteld_rules::Language>()).transpose();
         let language = language.map_err(|error| AdminError::Invalid(error.to_string()))?;
-        let mut files = self.env.tasks.blocking(move || compile(load, language)).await?;
         let state = self.latest_state().await?;
+        let previous = |name: &String| state.rule_files.get(&(tenant.clone(), name.clone())).cloned();
+        let load = Vec::from_iter(load.into_iter().map(|(name, text)| NewFile {
+            previous: previous(&name),
+            name,
+            text,
+        }));
+        let now_ms = (self.env.clock.now_unix_nanos() / 1_000_000) as i64;
+        let mut files = self.env.tasks.blocking(move || compile(load, language, now_ms)).await?;
         check_features(&files, &state)?;
         let of_tenant = state.rule_files.iter().filter(|((owner, _), _)| *owner == tenant);
         let stored = BTreeMap::from_iter(of_tenant.map(|((_, name), content)| (name, content)));
@@ -153,16 +160,26 @@ fn are_unrelated(old: &[u8], new: &[u8]) -> bool {
     !old.is_empty() && !new.is_empty() && old.is_disjoint(&new)
 }
 
+struct NewFile {
+    name: String,
+    text: String,
+    /// The stored form of the file that it replaces.
+    previous: Option<Bytes>,
+}
+
 /// Validates and encodes files. The error has one line per problem.
 fn compile(
-    files: BTreeMap<String, String>,
+    files: Vec<NewFile>,
     language: Option<Language>,
+    now_ms: i64,
 ) -> Result<BTreeMap<String, Option<Bytes>>, AdminError> {
     let mut compiled = BTreeMap::new();
     let mut errors = Vec::new();
-    for (name, text) in files {
+    for NewFile { name, text, previous } in files {
         match oteld_rules::parse(&text, language) {
-            Ok(file) => {
+            Ok(mut file) => {
+                let previous = previous.and_then(|content| oteld_rules::decode(&content).ok());
+                oteld_rules::set_load_times(&mut file.groups, &previous.unwrap_or_default(), now_ms);
                 for group in file.groups.iter().filter(|group| !group.source_tenants.is_empty()) {
                     let Err(problem) = parse_tenants(group.source_tenants.iter().map(String::as_str)) else {
                         continue;

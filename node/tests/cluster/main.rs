@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that fails says where")]
 
 mod access;
+mod alert_guarantee;
 mod answers;
 mod api;
 mod backup;

@@ -30,7 +30,7 @@ const QUEUE_RULE: &str = r#"groups:
 
 /// An HTTP server that records the bodies of all requests.
 #[derive(Clone)]
-struct Receiver {
+pub(crate) struct Receiver {
     url: String,
     is_down: Arc<AtomicBool>,
     accepted: Arc<Mutex<Vec<Value>>>,
@@ -38,7 +38,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/{SECRET}", listener.local_addr().unwrap());
         let receiver =
@@ -54,7 +54,7 @@ impl Receiver {
     }
 
     /// Waits for an accepted message that satisfies `predicate`.
-    async fn message(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn message(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         first_of(&self.accepted, what, predicate).await
     }
 }
@@ -83,7 +83,7 @@ impl Front {
         .await;
     }
 
-    async fn load_rules(&self, text: &str) {
+    pub(crate) async fn load_rules(&self, text: &str) {
         self.commit(
             reqwest::Method::POST,
             "admin/rules",
@@ -92,7 +92,7 @@ impl Front {
         .await;
     }
 
-    async fn add_webhook(&self, receiver: &Receiver) {
+    pub(crate) async fn add_webhook(&self, receiver: &Receiver) {
         let options = json!({ "group_interval": "1s", "external_url": self.query });
         let body = json!({ "channel": { "type": "webhook", "url": receiver.url }, "options": options, "replace": true });
         self.commit(reqwest::Method::PUT, "admin/destinations/default/team", body).await;
@@ -103,7 +103,7 @@ impl Front {
     }
 
     /// Waits until the JSON at `path` satisfies `predicate`, and returns it.
-    async fn shows(&self, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn shows(&self, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         until(path, async || {
             let answer = self.ask(path, &[]).await?;
             if predicate(&answer) { Ok(answer) } else { Err(answer.to_string().into()) }

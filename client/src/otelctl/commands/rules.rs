@@ -223,7 +223,6 @@ fn validate_file(argument: &Path, path: PathBuf, language: Option<Language>) -> 
     let file = oteld_rules::parse(&text, language).map_err(|errors| {
         anyhow!(Vec::from_iter(errors.iter().map(|error| error.in_file(&shown))).join("\n"))
     })?;
-    file.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.in_file(&shown)));
     let base = argument.parent().filter(|_| argument == path).unwrap_or(argument);
     let name = path.strip_prefix(base).unwrap_or(&path).display().to_string();
     let count =

@@ -68,6 +68,11 @@ impl Plan {
         self
     }
 
+    /// Returns whether a step can differ from an instant query because the expression names the start or the end of the range.
+    pub fn is_range_dependent(&self) -> bool {
+        self.is_range_dependent
+    }
+
     /// Returns the matchers of each selector in the query.
     pub fn selectors(&self) -> Vec<Vec<Matcher>> {
         self.selectors.iter().map(Selector::all_matchers).collect()

@@ -10,7 +10,7 @@ use super::policy::Policy;
 use crate::state::{Alert, AlertState, RuleState};
 
 /// Maximum number of open episodes per alert name. Further alerts wait until one ends.
-pub(super) const OPEN_PER_NAME_MAX: usize = 1000;
+pub(crate) const OPEN_PER_NAME_MAX: usize = 1000;
 
 /// An alert that disappears without a resolution ends after this many evaluation intervals. Its rule may be moving to another
 /// file.

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oteld_api::rules::CONSOLE_FILE_PREFIX;
+use oteld_columnar::batch::WriteRows;
+use oteld_columnar::model::remote_write::revision_flags;
 use oteld_columnar::model::{RequestId, Tenant};
 use oteld_env::{Priority, hold_until_work_ends};
 use oteld_ingest::Occurrence;
@@ -15,10 +18,13 @@ use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::Series;
 use oteld_query::traceql::{self, MetricsExecution};
 use oteld_query::{QueryError, QueryErrorKind, RULE_RESULT_KEY, Restriction};
-use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Language, Query, RuleKey, Vector};
+use oteld_rules::{ANOMALY_EXPRESSION, Answer, Backend, Check, Finding, Language, Query, RuleKey, Vector};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::catalog::GroupId;
-use super::scheduler::Queue;
+use super::revisions::PAUSE_MIN;
+use super::scheduler::{Queue, Work};
 use super::{Ruler, samples};
 use crate::read::api::anomalies::find_anomalies;
 use crate::read::execute;
@@ -27,20 +33,42 @@ use crate::tenancy::TenantView;
 
 const SAMPLES_PER_WRITE: usize = 5000;
 
+/// The time for which queries and templates have held their permits.
+#[derive(Clone, Default)]
+pub(super) struct BusyTime(Arc<Mutex<Duration>>);
+
+impl BusyTime {
+    /// Returns the time since the previous call.
+    pub(super) fn take(&self) -> Duration {
+        std::mem::take(&mut self.0.lock())
+    }
+
+    async fn measure<T>(&self, work: impl Future<Output = T>) -> T {
+        let started = Instant::now();
+        let outcome = work.await;
+        *self.0.lock() += started.elapsed();
+        outcome
+    }
+}
+
+/// Whether samples are those of an evaluation, or replace them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Written {
+    First,
+    Again,
+}
+
 /// The backend of one group.
 pub(super) struct GroupBackend {
-    ruler: Arc<Ruler>,
-    id: GroupId,
+    pub ruler: Arc<Ruler>,
+    pub id: GroupId,
     queue: Queue,
+    busy: BusyTime,
 }
 
 impl Backend for GroupBackend {
     async fn query(&self, query: Query) -> Result<Answer, QueryError> {
-        let permit = self.ruler.scheduler.acquire(&self.queue).await;
-        let timeout_ms = self.ruler.data.read.limits.timeout_ms;
-        let mut tenants = BTreeSet::from_iter(query.source_tenants.iter().map(|name| Tenant::new(name)));
-        tenants.extend(tenants.is_empty().then(|| Tenant::new(&self.id.tenant)));
-        let view = &TenantView::new(tenants, &Restriction::default());
+        let view = &self.view(&query.source_tenants);
         let run = async {
             match query.language {
                 _ if query.text == ANOMALY_EXPRESSION => self.anomalies(view, query.time_ms).await,
@@ -49,38 +77,38 @@ impl Backend for GroupBackend {
                 Language::TraceQl => self.traceql(view, query).await.map(Answer::from),
             }
         };
-        let run = hold_until_work_ends(permit, self.query_priority().scope(Box::pin(run)));
-        match QueryDeadline::after(timeout_ms).wait(run).await? {
+        match self.run(run).await {
             Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
         }
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
-        let encode = move || Vec::from_iter(samples.chunks(SAMPLES_PER_WRITE).map(samples::encode));
-        for message in self.blocking(encode).await {
-            self.remote_write(message).await?;
-        }
-        Ok(())
+        self.store(samples, Written::First).await
     }
 
     fn has_rule(&self, key: RuleKey) -> bool {
         self.ruler.catalog().rules.contains(&(self.id.tenant.clone(), key.identity()))
     }
 
-    fn reserve_alerts(&self, bytes: usize) -> Result<(), QueryError> {
-        let mut outcome = Ok(());
+    fn reserve_alerts(&self, held_bytes: usize, wanted_bytes: usize) -> usize {
+        let mut granted = 0;
         // A reservation is no news for the other fronts.
         self.ruler.states.send_if_modified(|table| {
-            outcome = table.reserve(&self.id, bytes);
+            granted = table.reserve(&self.id, held_bytes, wanted_bytes);
             false
         });
-        outcome.map_err(|error| QueryError::new(QueryErrorKind::Limit, error.to_string()))
+        granted
+    }
+
+    fn findings(&self, check: Check) -> Vec<Finding> {
+        self.ruler.findings(&self.id.tenant, check)
     }
 
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let permit = self.ruler.scheduler.acquire(&self.queue).await;
-        hold_until_work_ends(permit, Priority::Query.scope(async { self.blocking(work).await })).await
+        let work = hold_until_work_ends(permit, Priority::Query.scope(async { self.blocking(work).await }));
+        self.busy.measure(work).await
     }
 
     fn now_ms(&self) -> i64 {
@@ -92,18 +120,53 @@ impl GroupBackend {
     /// Returns the priority of the group's queries. Console rules share the low priority of their tenant while it is
     /// noisy on this front. They do not make it noisy; only the scheduler limits them.
     fn query_priority(&self) -> Priority {
-        if !self.queue.is_console {
+        if !self.id.file.starts_with(CONSOLE_FILE_PREFIX) {
             return Priority::Query;
         }
         self.ruler.receive.tenants.scheduled_query_priority(&Tenant::new(&self.id.tenant))
     }
 
-    pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
-        let queue = Queue { tenant: id.tenant.clone(), is_console: id.file.starts_with(CONSOLE_FILE_PREFIX) };
-        GroupBackend { ruler, id, queue }
+    pub(super) fn new(ruler: Arc<Ruler>, id: GroupId, work: Work, busy: BusyTime) -> Self {
+        GroupBackend { ruler, queue: Queue { tenant: id.tenant.clone(), work }, id, busy }
     }
 
-    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    /// Returns the view of `source_tenants`, or of the group's tenant if there are none.
+    pub(super) fn view(&self, source_tenants: &[String]) -> TenantView {
+        let mut tenants = BTreeSet::from_iter(source_tenants.iter().map(|name| Tenant::new(name)));
+        tenants.extend(tenants.is_empty().then(|| Tenant::new(&self.id.tenant)));
+        TenantView::new(tenants, &Restriction::default())
+    }
+
+    /// Runs a query in its turn, with its priority and timeout.
+    pub(super) async fn run<T: Send>(
+        &self,
+        query: impl Future<Output = Result<T, QueryError>> + Send,
+    ) -> Result<T, QueryError> {
+        let query = Box::pin(query);
+        let permit = self.ruler.scheduler.acquire(&self.queue).await;
+        let query = hold_until_work_ends(permit, self.query_priority().scope(query));
+        self.busy.measure(QueryDeadline::after(self.ruler.data.read.limits.timeout_ms).wait(query)).await?
+    }
+
+    pub(super) async fn store(
+        &self,
+        samples: Vec<(Labels, i64, Sample)>,
+        written: Written,
+    ) -> Result<(), QueryError> {
+        let encode = move || Vec::from_iter(samples.chunks(SAMPLES_PER_WRITE).map(samples::encode));
+        for message in self.blocking(encode).await {
+            self.remote_write(message, written).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn plan_logql(&self, text: String, kind: QueryTime) -> Result<logql::Plan, QueryError> {
+        let limits = self.ruler.data.read.limits.clone();
+        let parameters = QueryParameters { kind, limit: 1, direction: Direction::Backward };
+        self.blocking(move || logql::plan(&text, parameters, &limits)).await
+    }
+
+    pub(super) async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.ruler.env.tasks.blocking(work).await
     }
 
@@ -132,11 +195,8 @@ impl GroupBackend {
         Query { text, time_ms, .. }: Query,
     ) -> Result<Vector, QueryError> {
         let read = &self.ruler.data.read;
-        let limits = self.ruler.data.read.limits.clone();
         let time_unix_nano = time_ms.max(0) as u64 * 1_000_000;
-        let kind = QueryTime::Instant { time_unix_nano };
-        let parameters = QueryParameters { kind, limit: 1, direction: Direction::Backward };
-        let mut plan = self.blocking(move || logql::plan(&text, parameters, &limits)).await?;
+        let mut plan = self.plan_logql(text, QueryTime::Instant { time_unix_nano }).await?;
         plan.bind_now(time_unix_nano);
         let to_vector = |outcome: QueryOutcome<QueryResult>| match outcome.value {
             QueryResult::Vector { samples, .. } => Ok(samples
@@ -186,7 +246,7 @@ impl GroupBackend {
     }
 
     /// Stores a remote write request. Redaction does not apply: the labels come from stored data, and must not be hashed twice.
-    async fn remote_write(&self, message: Vec<u8>) -> Result<(), QueryError> {
+    async fn remote_write(&self, message: Vec<u8>, written: Written) -> Result<(), QueryError> {
         let Ruler { env, receive, data, .. } = &*self.ruler;
         let bytes = message.len();
         let id = RequestId(env.random.next_u128());
@@ -208,9 +268,12 @@ impl GroupBackend {
             (decode_remote_write(context, &options, &message, &mut ticket), ticket)
         };
         let (decoded, _ticket) = self.blocking(decode).await;
-        let decoded = decoded.map_err(|error| {
+        let mut decoded = decoded.map_err(|error| {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot store the result: {error}"))
         })?;
+        if written == Written::Again && !oteld_env::mutant("correction-without-revision") {
+            set_revisions(&mut decoded.rows, occurrence.arrived_unix_nano);
+        }
         if !decoded.rows.is_empty() {
             data.write(&Tenant::new(&self.id.tenant), decoded.rows, bytes).await?;
         }
@@ -220,6 +283,15 @@ impl GroupBackend {
             }
             None => Ok(()),
         }
+    }
+}
+
+/// Gives each point its age as its revision, which needs no knowledge of the earlier ones.
+fn set_revisions(rows: &mut WriteRows, now_unix_nano: u64) {
+    let WriteRows::Points(rows) = rows else { return };
+    for row in rows {
+        let age = now_unix_nano.saturating_sub(row.point.time_unix_nano) / PAUSE_MIN.as_nanos() as u64;
+        row.point.flags |= revision_flags(u32::try_from(age).unwrap_or(u32::MAX));
     }
 }
 

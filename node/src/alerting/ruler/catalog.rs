@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_api::rules::CONSOLE_FILE_PREFIX;
-use oteld_cluster::state::{AlertingItem, AlertingItems, AlertingKey, AlertingKind, ClusterState, RuleFiles};
+use oteld_cluster::state::{
+    AlertingItem, AlertingItems, AlertingKey, AlertingKind, ClusterState, Feature, RuleFiles,
+};
 use oteld_query::promql::copies::{CopySelection, Holder};
 use oteld_rules::notification::{Policy, Route, Silence};
-use oteld_rules::{Erasure, Erasures, Group, anomaly_group};
+use oteld_rules::{Erasure, Erasures, Group, HEALTH_GROUP, anomaly_group, health_group};
 use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tracing::error;
@@ -30,12 +32,21 @@ impl GroupId {
     pub(super) fn stable_hash(&self) -> u64 {
         xxh3_64(format!("{}\0{}\0{}", self.tenant, self.file, self.group).as_bytes())
     }
+
+    pub(super) fn is_built_in(&self) -> bool {
+        self.file == BUILT_IN_FILE
+    }
+
+    pub(super) fn is_health(&self) -> bool {
+        self.is_built_in() && self.group == HEALTH_GROUP
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Catalog {
     rule_files: RuleFiles,
     alerting_items: AlertingItems,
+    has_health_groups: bool,
     pub(super) groups: BTreeMap<GroupId, Arc<Group>>,
     /// The tenant and the identity of every rule.
     pub(super) rules: BTreeSet<(String, u64)>,
@@ -47,10 +58,12 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) fn decode(metadata: &ClusterState) -> Self {
+    /// `interval_ms` is the default interval of a group.
+    pub(super) fn decode(metadata: &ClusterState, interval_ms: i64) -> Self {
         let mut catalog = Catalog {
             rule_files: metadata.rule_files.clone(),
             alerting_items: metadata.alerting_items.clone(),
+            has_health_groups: metadata.supports(Feature::AlertGuarantee),
             policies: decode_policies(&metadata.alerting_items),
             ..Catalog::default()
         };
@@ -66,6 +79,14 @@ impl Catalog {
         for tenant in BTreeSet::from_iter(metadata.rule_files.keys().map(|(tenant, _)| tenant)) {
             if let Some(group) = anomaly_group(catalog.of_tenant(tenant).map(|(_, group)| &**group)) {
                 catalog.add(tenant, BUILT_IN_FILE, group);
+            }
+        }
+        let with_destinations =
+            metadata.alerting_items.keys().filter(|key| key.kind == AlertingKind::Destination);
+        let with_rules = metadata.rule_files.keys().map(|(tenant, _)| tenant);
+        for tenant in BTreeSet::from_iter(with_destinations.map(|key| &key.tenant).chain(with_rules)) {
+            if catalog.has_health_groups {
+                catalog.add(tenant, BUILT_IN_FILE, health_group(interval_ms));
             }
         }
         catalog
@@ -92,6 +113,7 @@ impl Catalog {
     pub(super) fn is_of(&self, metadata: &ClusterState) -> bool {
         self.rule_files == metadata.rule_files
             && self.alerting_items == metadata.alerting_items
+            && self.has_health_groups == metadata.supports(Feature::AlertGuarantee)
             && self.erasure_id == erasures_of_alerts(metadata).next_back().map_or(0, |tombstone| tombstone.id)
     }
 

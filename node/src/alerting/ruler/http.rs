@@ -114,7 +114,12 @@ fn group_statuses(ruler: &Ruler, tenant: &str, with_alerts: bool) -> Vec<GroupSt
     let catalog = ruler.catalog();
     let policy = catalog.policy(tenant);
     let silenced_by = |labels: &Labels| Vec::from_iter(policy.silenced_by(labels, ruler.now_ms()).cloned());
-    let statuses = catalog.of_tenant(tenant).map(|(id, group)| {
+    // The group of the built-in alerts is listed last, and only while it has any.
+    let (health, groups): (Vec<_>, Vec<_>) = catalog.of_tenant(tenant).partition(|(id, _)| id.is_health());
+    let health = health
+        .into_iter()
+        .filter(|(id, _)| ruler.group_state(id).rules.values().any(|rule| rule.active().next().is_some()));
+    let statuses = groups.into_iter().chain(health).map(|(id, group)| {
         let snapshot = ruler.states.borrow().get(id);
         let last_evaluation = snapshot.as_ref().map_or(NEVER.to_owned(), |of| timestamp(of.state.time_ms));
         let snapshot = snapshot.unwrap_or_default();

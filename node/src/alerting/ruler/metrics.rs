@@ -41,7 +41,11 @@ impl Ruler {
         } = &self.counters;
         let catalog = self.catalog();
         let owned = Vec::from_iter(
-            catalog.groups.keys().filter(|id| self.owns(id)).map(|id| self.states.borrow().get(id)),
+            catalog
+                .groups
+                .keys()
+                .filter(|id| !id.is_health() && self.owns(id))
+                .map(|id| self.states.borrow().get(id)),
         );
         let destinations = catalog.policies.values().map(|policy| policy.routes.len()).sum();
         metrics.extend([

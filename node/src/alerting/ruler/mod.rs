@@ -2,15 +2,18 @@
 //!
 //! The cluster metadata has the rules (`catalog`). Every front copies the alert states of the workers (`replication`) into
 //! its own table (`states`), and assigns the groups to the fronts that responded. The owner of a group evaluates it
-//! (`runner`) and sends its alerts to Alertmanager (`notify`). The owner of a tenant notifies its destinations
-//! (`delivery`). Any front serves the API (`http`) from its table.
+//! (`runner`), again after late data (`revisions`), and sends its alerts to Alertmanager (`notify`). The owner of a tenant
+//! notifies its destinations (`delivery`). Any front serves the API (`http`) from its table.
 
 mod catalog;
 mod states;
 mod replication;
 mod scheduler;
 mod runner;
+mod revisions;
 mod backend;
+mod past;
+mod findings;
 mod samples;
 mod links;
 mod notify;

@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use oteld_api::rules::CONSOLE_FILE_PREFIX;
 use oteld_rules::{Evaluator, Group, GroupState, Schedule, incomplete_metrics};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::Ruler;
-use super::backend::GroupBackend;
+use super::backend::{BusyTime, GroupBackend};
 use super::catalog::{Catalog, GroupId};
+use super::revisions::RevisionTask;
+use super::scheduler::Work;
 use super::states::Snapshot;
 
 /// Bounds the delay after a step of the wall clock.
@@ -33,7 +36,9 @@ impl Ruler {
             let previous = self.catalog();
             let changed_at = metadata.changed_at;
             if !previous.is_of(&metadata) {
-                let catalog = Arc::new(self.env.tasks.blocking(move || Catalog::decode(&metadata)).await);
+                let interval_ms = self.config.interval.as_millis() as i64;
+                let catalog =
+                    Arc::new(self.env.tasks.blocking(move || Catalog::decode(&metadata, interval_ms)).await);
                 self.states.send_modify(|table| table.retain(&previous, self.now_ms()));
                 self.catalog.send_replace(catalog.clone());
                 if catalog.erasure_id != previous.erasure_id {
@@ -44,7 +49,12 @@ impl Ruler {
                 for (id, group) in &catalog.groups {
                     let task = tasks.entry(id.clone()).or_insert_with(|| {
                         let (sender, definition) = watch::channel(group.clone());
-                        let task = GroupTask { ruler: self.clone(), id: id.clone(), evaluator: None };
+                        let task = GroupTask {
+                            ruler: self.clone(),
+                            id: id.clone(),
+                            evaluator: None,
+                            busy: BusyTime::default(),
+                        };
                         self.env.tasks.spawn(stop.clone().run_until_cancelled_owned(task.run(definition)));
                         sender
                     });
@@ -73,6 +83,15 @@ impl Ruler {
         group.interval_ms.unwrap_or(self.config.interval.as_millis() as i64)
     }
 
+    /// Returns how far the query time of a group lags behind its evaluation time.
+    pub(super) fn offset_ms(&self, group: &Group) -> i64 {
+        group.query_offset_ms.unwrap_or(self.config.query_offset.as_millis() as i64)
+    }
+
+    pub(super) fn schedule(&self, id: &GroupId, group: &Group) -> Schedule {
+        Schedule::new(self.interval_ms(group), id.stable_hash())
+    }
+
     fn incomplete_metrics(&self, tenant: &str) -> BTreeSet<String> {
         let catalog = self.catalog();
         let table = self.states.borrow();
@@ -91,31 +110,24 @@ struct GroupTask {
     id: GroupId,
     /// Set while this front is the one that evaluated the group last.
     evaluator: Option<Evaluator<GroupBackend>>,
+    busy: BusyTime,
 }
 
 impl GroupTask {
-    async fn run(mut self, mut definition: watch::Receiver<Arc<Group>>) {
+    async fn run(mut self, definition: watch::Receiver<Arc<Group>>) {
         let ruler = self.ruler.clone();
-        let mut assignment = ruler.ownership.changes();
         // An evaluation during startup would fail, and delay the first result by an interval.
         if ruler.local.readiness.clone().wait_for(Result::is_ok).await.is_err() {
             return;
         }
-        while definition.has_changed().is_ok() {
-            let group = definition.borrow_and_update().clone();
-            let now_ms = ruler.now_ms();
-            let schedule = Schedule::new(ruler.interval_ms(&group), self.id.stable_hash());
-            let previous = ruler.states.borrow().get(&self.id);
-            self.evaluator.take_if(|_| previous.as_ref().is_none_or(|previous| !previous.is_own));
-            if ruler.owns(&self.id) {
-                Box::pin(self.evaluate_due(&group, schedule, previous, now_ms)).await;
-            }
-            tokio::select! {
-                biased;
-                _ = definition.changed() => {}
-                _ = assignment.changed() => {}
-                () = sleep_ms(schedule.next(now_ms) - ruler.now_ms()) => {}
-            }
+        let turn = Mutex::new(());
+        let busy = self.busy.clone();
+        let revisions =
+            RevisionTask::new(ruler.clone(), self.id.clone()).run(definition.clone(), &turn, &busy);
+        tokio::select! {
+            biased;
+            () = self.evaluate_until_deleted(definition.clone(), &turn) => {}
+            () = Box::pin(revisions) => {}
         }
         if let Some(mut evaluator) = self.evaluator {
             // The operator may be about to load the same rules under another name.
@@ -126,6 +138,33 @@ impl GroupTask {
                 evaluator.erase(erasures);
             }
             Box::pin(evaluator.close(deleted_ms)).await;
+        }
+    }
+
+    async fn evaluate_until_deleted(
+        &mut self,
+        mut definition: watch::Receiver<Arc<Group>>,
+        turn: &Mutex<()>,
+    ) {
+        let ruler = self.ruler.clone();
+        let mut assignment = ruler.ownership.changes();
+        while definition.has_changed().is_ok() {
+            let group = definition.borrow_and_update().clone();
+            let turn = turn.lock().await;
+            let now_ms = ruler.now_ms();
+            let schedule = ruler.schedule(&self.id, &group);
+            let previous = ruler.states.borrow().get(&self.id);
+            self.evaluator.take_if(|_| previous.as_ref().is_none_or(|previous| !previous.is_own));
+            if ruler.owns(&self.id) {
+                Box::pin(self.evaluate_due(&group, schedule, previous, now_ms)).await;
+            }
+            drop(turn);
+            tokio::select! {
+                biased;
+                _ = definition.changed() => {}
+                _ = assignment.changed() => {}
+                () = sleep_ms(schedule.next(now_ms) - ruler.now_ms()) => {}
+            }
         }
     }
 
@@ -151,7 +190,8 @@ impl GroupTask {
             return;
         }
         let evaluator = self.evaluator.get_or_insert_with(|| {
-            let backend = GroupBackend::new(ruler.clone(), id.clone());
+            let work = if id.file.starts_with(CONSOLE_FILE_PREFIX) { Work::Console } else { Work::Files };
+            let backend = GroupBackend::new(ruler.clone(), id.clone(), work, self.busy.clone());
             Evaluator::new(backend, ruler.external.clone(), ruler.config.query_offset.as_millis() as i64)
         });
         let previous = previous.unwrap_or_default();
@@ -167,7 +207,9 @@ impl GroupTask {
             if is_takeover && let Some(last_ms) = last_ms {
                 state.hold_late_alerts(last_ms, ruler.now_ms());
             }
-            ruler.counters.count_evaluation(&state);
+            if !id.is_health() {
+                ruler.counters.count_evaluation(&state);
+            }
             missed -= 1;
             if ruler.now_ms() - now_ms > CATCH_UP_TIMEOUT_MS {
                 due = Vec::from_iter(due.pop());

@@ -6,8 +6,16 @@ use crate::quota::{FairQueue, Permit};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Queue {
     pub tenant: String,
-    /// Whether users created them in the console. Those of administrators have a queue of their own.
-    pub is_console: bool,
+    pub work: Work,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Work {
+    /// Evaluating the rules of administrators.
+    Files,
+    /// Evaluating the rules that users have created in the console.
+    Console,
+    Revision,
 }
 
 pub(super) struct Scheduler {
@@ -24,7 +32,12 @@ impl Scheduler {
 
     /// Waits for a permit to run a query or templates. Cancel-safe.
     pub(super) async fn acquire(&self, queue: &Queue) -> Permit<Queue> {
-        self.permits.acquire(queue, if queue.is_console { self.console_permits_max } else { u64::MAX }).await
+        let permits_max = match queue.work {
+            Work::Files => u64::MAX,
+            Work::Console => self.console_permits_max,
+            Work::Revision => 1,
+        };
+        self.permits.acquire(queue, permits_max).await
     }
 }
 
@@ -37,15 +50,15 @@ mod tests {
     #[test]
     fn rules_that_never_finish_block_only_their_own_queue() {
         let scheduler = Scheduler::new(8, 4);
-        let take_all = |tenant: &str, is_console| {
-            let queue = Queue { tenant: tenant.to_owned(), is_console };
+        let take_all = |tenant: &str, work| {
+            let queue = Queue { tenant: tenant.to_owned(), work };
             Vec::from_iter((0..100).filter_map(|_| scheduler.acquire(&queue).now_or_never()))
         };
         let held = [
-            take_all("shop", true),
-            take_all("shop", false),
-            take_all("bank", true),
-            take_all("bank", false),
+            take_all("shop", Work::Console),
+            take_all("shop", Work::Files),
+            take_all("bank", Work::Console),
+            take_all("bank", Work::Files),
         ];
         assert_eq!(held.each_ref().map(Vec::len), [2, 6, 1, 1]);
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use oteld_rules::GroupState;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use super::catalog::{Catalog, GroupId};
 
@@ -13,6 +12,9 @@ use super::catalog::{Catalog, GroupId};
 const CLOCK_SKEW_MS_MAX: i64 = 60_000;
 /// How long the state of an unknown group is retained. It can arrive before the metadata that defines the group.
 const ORPHAN_RETENTION_MS: i64 = 60_000;
+
+/// A rule may take this many times the memory that remains for the other rules of its tenant.
+const RULE_SHARES: usize = 4;
 
 /// The state of a group, as fronts send it to each other.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -47,33 +49,25 @@ pub(super) struct StateTable {
     alert_bytes_max: usize,
 }
 
-#[derive(Debug, Error)]
-#[error(
-    "the alerts of the tenant would take {tenant_bytes} bytes, more than its share of `rules.alert_bytes_max`; aggregate \
-     their expressions, or shorten their annotations"
-)]
-pub(super) struct TooManyAlerts {
-    tenant_bytes: usize,
-}
-
 impl StateTable {
     pub(super) fn new(incarnation: u64, alert_bytes_max: usize) -> Self {
         let (snapshots, alert_bytes) = Default::default();
         StateTable { incarnation, sequence: 0, snapshots, alert_bytes, alert_bytes_max }
     }
 
-    /// Charges further alerts to a group until its next state is merged.
+    /// Charges up to `wanted_bytes` of further alerts to a group until its next state is merged, and returns how many. Their
+    /// rule has `held_bytes` already.
     ///
     /// A tenant may take as much as remains free, so one gets half of the limit, and some always remains for the next
-    /// (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
-    pub(super) fn reserve(&mut self, id: &GroupId, bytes: usize) -> Result<(), TooManyAlerts> {
+    /// (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998). The rules of a tenant
+    /// divide its share likewise, so that a storm leaves room for other alerts.
+    pub(super) fn reserve(&mut self, id: &GroupId, held_bytes: usize, wanted_bytes: usize) -> usize {
         let of_tenant = self.alert_bytes.iter().filter(|(other, _)| other.tenant == id.tenant);
-        let tenant_bytes = bytes + of_tenant.map(|(_, bytes)| bytes).sum::<usize>();
-        if tenant_bytes > self.alert_bytes_max.saturating_sub(self.alert_bytes() + bytes) {
-            return Err(TooManyAlerts { tenant_bytes });
-        }
-        *self.alert_bytes.entry(id.clone()).or_default() += bytes;
-        Ok(())
+        let tenant_bytes: usize = of_tenant.map(|(_, bytes)| bytes).sum();
+        let free = self.alert_bytes_max.saturating_sub(self.alert_bytes() + tenant_bytes) / 2;
+        let granted = wanted_bytes.min((RULE_SHARES * free).saturating_sub(held_bytes) / (RULE_SHARES + 1));
+        *self.alert_bytes.entry(id.clone()).or_default() += granted;
+        granted
     }
 
     pub(super) fn alert_bytes(&self) -> usize {
@@ -161,8 +155,7 @@ mod tests {
             };
             for (tenant, group, bytes) in operations {
                 match bytes {
-                    Some(bytes) if table.reserve(&id(tenant, group), bytes).is_ok() => model[tenant][group] += bytes,
-                    Some(_) => {}
+                    Some(bytes) => model[tenant][group] += table.reserve(&id(tenant, group), model[tenant][group], bytes),
                     None => {
                         table.merge(Snapshot { id: id(tenant, group), is_own: true, ..Snapshot::default() }, 0);
                         model[tenant][group] = 0;
@@ -173,6 +166,7 @@ mod tests {
                 let active = by_tenant.iter().filter(|bytes| **bytes > 0).count();
                 prop_assert_eq!(table.alert_bytes(), total);
                 prop_assert!(by_tenant.iter().all(|bytes| *bytes <= LIMIT / 2));
+                prop_assert!(model.as_flattened().iter().all(|bytes| *bytes <= LIMIT * 2 / 5));
                 prop_assert!(LIMIT - total >= LIMIT >> active, "{:?}", by_tenant);
             }
         }

@@ -1,0 +1,265 @@
+//! Evaluates past steps of a group again after their rows have changed (`docs/design/alerts.md`).
+//!
+//! A *revision* compares the result with the stored series of the rules: it corrects recorded samples, and finds the episodes
+//! that `ALERTS` lacks. It keeps no record of its own, so any front can repeat it. All times are Unix milliseconds.
+
+mod episodes;
+mod recorded;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use oteld_query::promql::{Labels, MatchOp, Matcher, MatrixSeries, Sample, Timeline};
+use oteld_query::{QueryError, QueryErrorKind};
+
+use crate::evaluate::{Backend, External, Query, Tick};
+use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
+use crate::schedule::Schedule;
+use crate::state::{Alert, GroupState, is_outage};
+
+/// The longest time between two revisions of a group.
+pub const REVISION_PAUSE_MS_MAX: i64 = 15 * 60_000;
+/// Rows with an older event time cause no revision. It covers those that were two hours late at any time of the last pause.
+pub const LATENESS_MS_MAX: i64 = 2 * 3_600_000 + REVISION_PAUSE_MS_MAX;
+/// A point can change the meaning of those up to this long before it (`docs/metrics-model.md`).
+const POINT_REACH_MS: i64 = 450_000;
+/// Bounds the memory of a result.
+const STEPS_PER_QUERY: usize = 150;
+
+/// Access to the past of one tenant.
+pub trait History: Backend {
+    /// Same as [`Backend::query`] for each of the `steps`. Returns `None` if they need separate queries.
+    fn query_steps(
+        &self,
+        query: Query,
+        steps: Timeline,
+    ) -> impl Future<Output = Result<Option<Vec<MatrixSeries>>, QueryError>> + Send;
+
+    /// Returns stored samples, including stale markers.
+    fn samples(
+        &self,
+        matchers: Vec<Matcher>,
+        time_ms: RangeInclusive<i64>,
+    ) -> impl Future<Output = Result<Vec<MatrixSeries>, QueryError>> + Send;
+
+    /// Same as [`Backend::write`], but replaces the samples that were written earlier for the same times.
+    fn correct(
+        &self,
+        samples: Vec<(Labels, i64, Sample)>,
+    ) -> impl Future<Output = Result<(), QueryError>> + Send;
+
+    /// Returns whether another group may write samples of `metric` at the times of this one.
+    fn is_shared(&self, metric: &str) -> bool;
+
+    fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool;
+}
+
+/// The outcome of a revision, for [`GroupState::apply`].
+#[derive(Debug, Default)]
+pub struct Revision(pub(crate) BTreeMap<RuleKey, RuleRevision>);
+
+#[derive(Debug, Default)]
+pub(crate) struct RuleRevision {
+    /// The alerts whose condition held, and that nobody has been told about.
+    pub late: BTreeMap<Labels, Alert>,
+    pub error: Option<String>,
+}
+
+/// The steps of a rule that still need a revision.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backlog {
+    /// All steps from this query time on.
+    from_ms: i64,
+    /// The earliest event time of the rows that have changed.
+    changed_ms: Option<i64>,
+    /// The previous revision had to leave out the steps before this query time.
+    floor_ms: i64,
+    has_failed: bool,
+}
+
+impl Backlog {
+    /// Returns the query time from which to revise, given the least and the greatest one.
+    fn start_ms(&self, language: Language, floor_ms: i64, last_ms: i64) -> i64 {
+        let is_due = self.from_ms <= last_ms || self.changed_ms.is_some_and(|time_ms| time_ms <= last_ms);
+        let reach_ms = if language == Language::PromQl { POINT_REACH_MS } else { 0 };
+        match self.changed_ms.filter(|_| is_due) {
+            _ if floor_ms < self.floor_ms => floor_ms,
+            Some(changed_ms) => self.from_ms.min(changed_ms - reach_ms).max(floor_ms),
+            None => self.from_ms.max(floor_ms),
+        }
+    }
+}
+
+/// Performs the revisions of one group. A new one starts with all steps of the last [`LATENESS_MS_MAX`].
+pub struct Reviser<B> {
+    backend: B,
+    external: External,
+    backlogs: BTreeMap<RuleKey, Backlog>,
+}
+
+impl<B: History> Reviser<B> {
+    pub fn new(backend: B, external: External) -> Self {
+        Reviser { backend, external, backlogs: BTreeMap::new() }
+    }
+
+    pub fn backend(&self) -> &B {
+        &self.backend
+    }
+
+    /// Notes that the rows of `rule` have changed from the event time `time_ms` on.
+    pub fn invalidate(&mut self, rule: RuleKey, time_ms: i64) {
+        let changed_ms = &mut self.backlogs.entry(rule).or_default().changed_ms;
+        *changed_ms = Some(changed_ms.map_or(time_ms, |known_ms| known_ms.min(time_ms)));
+    }
+
+    /// Revises the steps up to that of `state` which have changed, or were never revised. `schedule` has the evaluation
+    /// times, which follow the query times by `offset_ms`.
+    pub async fn revise(
+        &mut self,
+        group: &Group,
+        state: &GroupState,
+        schedule: Schedule,
+        offset_ms: i64,
+    ) -> Revision {
+        let tick = Tick { time_ms: state.time_ms, query_ms: state.time_ms - offset_ms, group };
+        let schedule = schedule.earlier_by(offset_ms);
+        let units = units(group);
+        self.backlogs.retain(|key, _| units.iter().any(|rules| rules[0].0 == *key));
+        let mut revision = Revision::default();
+        for rules in units {
+            let (key, rule) = rules[0];
+            let Some(floor_ms) = floor_ms(&rules, state).map(|time_ms| time_ms - offset_ms) else { continue };
+            let backlog = self.backlogs.entry(key).or_default();
+            let start_ms = backlog.start_ms(rule.language, floor_ms, tick.query_ms);
+            let oldest_ms = tick.query_ms - LATENESS_MS_MAX - POINT_REACH_MS;
+            let steps = schedule.steps(start_ms.max(oldest_ms), tick.query_ms);
+            if steps.steps() == 0 {
+                continue;
+            }
+
+            let pass = Pass { backend: &self.backend, external: &self.external, tick, schedule, steps };
+            let outcome = match rule.kind {
+                RuleKind::Alerting => pass.find_episodes(rule, &state.rules[&key]).await,
+                RuleKind::Recording => pass.correct(&Vec::from_iter(rules.iter().map(|of| of.1))).await,
+            };
+            match outcome {
+                Ok(found) => {
+                    // The next revision adds the late episodes to the history.
+                    let late = found.late.values().filter_map(|alert| alert.late_ms.as_ref());
+                    let from_ms =
+                        late.map(|late_ms| late_ms.start - offset_ms).min().unwrap_or(tick.query_ms + 1);
+                    *backlog = Backlog { from_ms, floor_ms, ..Backlog::default() };
+                    revision.0.insert(key, found);
+                }
+                Err(error) if std::mem::replace(&mut backlog.has_failed, true) => {
+                    revision.0.entry(key).or_default().error = Some(error.message);
+                }
+                Err(_) => {}
+            }
+        }
+        revision
+    }
+}
+
+/// Returns the rules in the units of their revision. Those that record one metric belong together, because its series do not
+/// name their rule.
+fn units(group: &Group) -> Vec<Vec<(RuleKey, &Rule)>> {
+    let mut units = Vec::<Vec<_>>::new();
+    let mut by_metric = BTreeMap::new();
+    for (key, rule) in group.keyed_rules() {
+        let index = match rule.kind {
+            RuleKind::Alerting => units.len(),
+            RuleKind::Recording => *by_metric.entry(&rule.name).or_insert(units.len()),
+        };
+        units.resize_with(units.len().max(index + 1), Vec::new);
+        units[index].push((key, rule));
+    }
+    units
+}
+
+/// Returns the earliest evaluation time that all `rules` may revise; `None` if one of them must wait.
+fn floor_ms(rules: &[(RuleKey, &Rule)], state: &GroupState) -> Option<i64> {
+    rules.iter().try_fold(0, |floor_ms, (key, rule)| {
+        Some(state.rules.get(key)?.revisable_from_ms(state.time_ms)?.max(rule.loaded_at_ms).max(floor_ms))
+    })
+}
+
+/// The revision of one unit.
+struct Pass<'a, B> {
+    backend: &'a B,
+    external: &'a External,
+    /// The latest evaluation.
+    tick: Tick<'a>,
+    /// The query times of the group.
+    schedule: Schedule,
+    steps: Timeline,
+}
+
+/// The results of a rule at several steps.
+#[derive(Default)]
+struct Results {
+    series: Vec<MatrixSeries>,
+    /// The steps at which the rule fails whenever it is evaluated.
+    errors: BTreeMap<i64, String>,
+}
+
+impl<B: History> Pass<'_, B> {
+    /// Fails if data is unavailable.
+    async fn evaluate(&self, rule: &Rule, steps: Timeline) -> Result<Results, QueryError> {
+        let query = |time_ms| Query::of(rule, self.tick.group, time_ms);
+        match self.backend.query_steps(query(steps.end_ms), steps).await {
+            Ok(Some(series)) => return Ok(Results { series, ..Results::default() }),
+            Err(error) if error.kind == QueryErrorKind::Unavailable => return Err(error),
+            // The error may be that of one step, or a limit that each of them keeps.
+            Ok(None) | Err(_) => {}
+        }
+        let mut results = Results::default();
+        let mut indexes = BTreeMap::new();
+        for time_ms in times(steps) {
+            let vector = match self.backend.query(query(time_ms)).await {
+                Ok(answer) => answer.vector,
+                Err(error) if is_outage(&error) => return Err(error),
+                Err(error) => {
+                    results.errors.insert(time_ms, error.message);
+                    continue;
+                }
+            };
+            for (labels, sample) in vector {
+                let index = *indexes.entry(labels).or_insert_with_key(|labels: &Labels| {
+                    let labels = labels.clone();
+                    results.series.push(MatrixSeries { labels, samples: Vec::new(), histograms: Vec::new() });
+                    results.series.len() - 1
+                });
+                match sample {
+                    Sample::Float(value) => results.series[index].samples.push((time_ms, value)),
+                    Sample::Histogram(value) => results.series[index].histograms.push((time_ms, value)),
+                }
+            }
+        }
+        Ok(results)
+    }
+}
+
+fn times(steps: Timeline) -> impl Iterator<Item = i64> {
+    (0..steps.steps()).map(move |index| steps.at(index))
+}
+
+/// Divides `steps` among several queries.
+fn chunks(steps: Timeline) -> impl Iterator<Item = Timeline> {
+    let length_ms = (STEPS_PER_QUERY as i64 - 1) * steps.step_ms;
+    let chunk =
+        move |start_ms| Timeline { start_ms, end_ms: steps.end_ms.min(start_ms + length_ms), ..steps };
+    times(steps).step_by(STEPS_PER_QUERY).map(chunk)
+}
+
+fn samples_of(series: &MatrixSeries) -> impl Iterator<Item = (i64, Sample)> {
+    let floats = series.samples.iter().map(|(time_ms, value)| (*time_ms, Sample::Float(*value)));
+    floats
+        .chain(series.histograms.iter().map(|(time_ms, value)| (*time_ms, Sample::Histogram(value.clone()))))
+}
+
+fn equal(name: &str, value: &str) -> Matcher {
+    Matcher { name: name.to_owned(), op: MatchOp::Equal, value: value.to_owned() }
+}

@@ -1,0 +1,377 @@
+//! Compares the alerts and series of rules over late rows with those of a model that has all rows from the start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use oteld_query::promql::{Labels, Matcher, Matchers, MatrixSeries, Sample, Timeline, is_stale};
+use oteld_query::{QueryError, QueryErrorKind};
+use parking_lot::Mutex;
+use proptest::prelude::*;
+
+use crate::evaluate::float_of;
+use crate::*;
+
+const MINUTE: i64 = 60_000;
+const START_MS: i64 = 10_000 * MINUTE;
+const LATE: &str = "oteld_late";
+
+/// An event of a host. Its times are minutes since the rules were loaded.
+#[derive(Clone, Copy, Debug)]
+struct Event {
+    host: u8,
+    minute: i64,
+    delay: i64,
+    /// 1 for an error, and -1 for an event that cancels one.
+    weight: i64,
+}
+
+/// The queries `errors` and `others` return the positive sums of the last two minutes of the even and the odd hosts.
+#[derive(Default)]
+struct Storage {
+    events: Vec<Event>,
+    written: BTreeMap<Labels, BTreeMap<i64, f64>>,
+    corrections: usize,
+    is_down: bool,
+    failing_ms: Option<i64>,
+    silenced_ms: Option<RangeInclusive<i64>>,
+}
+
+fn sums(events: &[Event], minute: i64) -> BTreeMap<u8, i64> {
+    let mut sums = BTreeMap::new();
+    for event in events.iter().filter(|event| (minute - 1..=minute).contains(&event.minute)) {
+        *sums.entry(event.host).or_default() += event.weight;
+    }
+    sums.retain(|_, sum| *sum > 0);
+    sums
+}
+
+#[derive(Clone, Default)]
+struct Shared(Arc<Mutex<Storage>>);
+
+impl Shared {
+    fn check(&self) -> Result<(), QueryError> {
+        if self.0.lock().is_down {
+            Err(QueryError::new(QueryErrorKind::Unavailable, "no quorum"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Backend for Shared {
+    async fn query(&self, Query { text, time_ms, .. }: Query) -> Result<Answer, QueryError> {
+        self.check()?;
+        let storage = self.0.lock();
+        if storage.failing_ms == Some(time_ms) {
+            return Err(QueryError::bad("many-to-many"));
+        }
+        let parity = ["errors", "others"].iter().position(|name| *name == text);
+        let sums = sums(&storage.events, (time_ms - START_MS) / MINUTE).into_iter();
+        let sums = sums.filter(|(host, _)| Some(usize::from(host % 2)) == parity);
+        let sample = |(host, sum): (u8, i64)| {
+            (Labels::from_iter([("host", host.to_string())]), Sample::Float(sum as f64))
+        };
+        Ok(Vec::from_iter(sums.map(sample)).into())
+    }
+
+    async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
+        self.check()?;
+        for (labels, time_ms, sample) in samples {
+            self.0.lock().written.entry(labels).or_default().insert(time_ms, float_of(&sample));
+        }
+        Ok(())
+    }
+
+    fn has_rule(&self, _: RuleKey) -> bool {
+        false
+    }
+
+    fn reserve_alerts(&self, _: usize, wanted_bytes: usize) -> usize {
+        wanted_bytes
+    }
+
+    fn findings(&self, _: Check) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        work()
+    }
+
+    fn now_ms(&self) -> i64 {
+        0
+    }
+}
+
+impl History for Shared {
+    async fn query_steps(&self, _: Query, _: Timeline) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
+        Ok(None)
+    }
+
+    async fn samples(
+        &self,
+        matchers: Vec<Matcher>,
+        time_ms: RangeInclusive<i64>,
+    ) -> Result<Vec<MatrixSeries>, QueryError> {
+        self.check()?;
+        let matchers = Matchers::new(&matchers)?;
+        let series = |(labels, samples): (&Labels, &BTreeMap<i64, f64>)| MatrixSeries {
+            labels: labels.clone(),
+            samples: samples.range(time_ms.clone()).map(|(time_ms, value)| (*time_ms, *value)).collect(),
+            histograms: Vec::new(),
+        };
+        Ok(self
+            .0
+            .lock()
+            .written
+            .iter()
+            .filter(|(labels, _)| matchers.matches_labels(labels))
+            .map(series)
+            .collect())
+    }
+
+    async fn correct(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
+        self.0.lock().corrections += samples.len();
+        self.write(samples).await
+    }
+
+    fn is_shared(&self, _: &str) -> bool {
+        false
+    }
+
+    fn was_silenced(&self, _: &Labels, time_ms: i64) -> bool {
+        self.0.lock().silenced_ms.as_ref().is_some_and(|silenced_ms| silenced_ms.contains(&time_ms))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    None,
+    /// Another front continues with the same state.
+    Failover,
+    /// No front runs in this minute, and the state is lost.
+    Restart,
+    Outage,
+    /// The revision is still waiting for its turn.
+    Busy,
+}
+
+struct World {
+    storage: Shared,
+    group: Group,
+    state: GroupState,
+    front: Option<(Evaluator<Shared>, Reviser<Shared>)>,
+    pending: Vec<Event>,
+    minute: i64,
+    /// The minutes at which the alert of each host was firing.
+    firing: BTreeMap<u8, BTreeSet<i64>>,
+    late_annotations: BTreeSet<String>,
+}
+
+impl World {
+    fn new(wait: i64, events: &[Event]) -> Self {
+        let rules = format!(
+            "{{record: sum, expr: errors}}, {{alert: A, expr: errors, for: {wait}m}}, {{record: sum, expr: others}}"
+        );
+        let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().groups;
+        set_load_times(&mut groups, &[], START_MS);
+        World {
+            storage: Shared::default(),
+            group: groups.remove(0),
+            state: GroupState::default(),
+            front: None,
+            pending: events.to_vec(),
+            minute: -1,
+            firing: BTreeMap::new(),
+            late_annotations: BTreeSet::new(),
+        }
+    }
+
+    fn step(&mut self, fault: Fault) {
+        self.minute += 1;
+        let time_ms = START_MS + self.minute * MINUTE;
+        let arrived =
+            Vec::from_iter(self.pending.extract_if(.., |event| event.minute + event.delay <= self.minute));
+        self.storage.0.lock().events.extend(&arrived);
+        self.storage.0.lock().is_down = fault == Fault::Outage;
+        self.front.take_if(|_| matches!(fault, Fault::Failover | Fault::Restart));
+        if fault == Fault::Restart {
+            self.state = GroupState::default();
+            return;
+        }
+
+        let (evaluator, reviser) = self.front.get_or_insert_with(|| {
+            let evaluator = Evaluator::new(self.storage.clone(), External::default(), 0);
+            (evaluator, Reviser::new(self.storage.clone(), External::default()))
+        });
+        let previous = std::mem::take(&mut self.state);
+        self.state =
+            evaluator.evaluate(&self.group, previous, time_ms, &BTreeSet::new()).now_or_never().unwrap();
+        for event in arrived {
+            self.group
+                .keyed_rules()
+                .for_each(|(key, _)| reviser.invalidate(key, START_MS + event.minute * MINUTE));
+        }
+        if fault != Fault::Busy {
+            let revision =
+                reviser.revise(&self.group, &self.state, Schedule::new(MINUTE, 0), 0).now_or_never().unwrap();
+            self.state.apply(revision, time_ms + 1..time_ms + 3 * MINUTE, |_, wanted| wanted);
+        }
+
+        let alerts = self.state.rules.values().flat_map(RuleState::active);
+        for (labels, alert) in alerts.filter(|(_, alert)| alert.state() == AlertState::Firing) {
+            self.firing.entry(labels.get("host").parse().unwrap()).or_default().insert(self.minute);
+            self.late_annotations
+                .extend(Some(alert.annotations.get(LATE).to_owned()).filter(|text| !text.is_empty()));
+        }
+    }
+
+    fn run(mut self, minutes: usize) -> Self {
+        (0..minutes).for_each(|_| self.step(Fault::None));
+        self
+    }
+
+    /// Returns the value of each host's series of `metric`, as an instant query would.
+    fn stored(&self, metric: &str, state: &str, minute: i64) -> BTreeMap<u8, i64> {
+        let time_ms = START_MS + minute * MINUTE;
+        let storage = self.storage.0.lock();
+        let named = storage
+            .written
+            .iter()
+            .filter(|(of, _)| [of.get("__name__"), of.get("alertstate")] == [metric, state]);
+        let values = named.filter_map(|(labels, samples)| {
+            let (_, value) = samples.range(time_ms - 5 * MINUTE + 1..=time_ms).next_back()?;
+            (!is_stale(*value)).then(|| (labels.get("host").parse().unwrap(), *value as i64))
+        });
+        values.collect()
+    }
+}
+
+fn events(
+    minutes: std::ops::Range<i64>,
+    delays: std::ops::Range<i64>,
+    weight: impl Strategy<Value = i64>,
+) -> impl Strategy<Value = Vec<Event>> {
+    let event = (0..3_u8, minutes, delays, weight).prop_map(|(host, minute, delay, weight)| Event {
+        host,
+        minute,
+        delay,
+        weight,
+    });
+    prop::collection::vec(event, 0..25)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn every_episode_of_the_final_rows_fires_and_recorded_series_converge(
+        wait in 0..3_i64,
+        events in events(-5..30, 0..25, prop_oneof![4 => Just(1), 1 => Just(-1)]),
+        faults in prop::collection::vec(prop_oneof![
+            8 => Just(Fault::None), 3 => Just(Fault::Busy), 1 => Just(Fault::Failover), 1 => Just(Fault::Restart), 1 => Just(Fault::Outage),
+        ], 55),
+    ) {
+        let mut world = World::new(wait, &events);
+        faults.into_iter().for_each(|fault| world.step(fault));
+        let world = world.run(20);
+        let corrections = world.storage.0.lock().corrections;
+        let mut world = world.run(1);
+        world.step(Fault::Failover);
+        prop_assert_eq!(world.storage.0.lock().corrections, corrections);
+        prop_assert_eq!(world.state.rules.values().flat_map(RuleState::active).count(), 0);
+
+        for minute in 0..40 {
+            prop_assert_eq!(world.stored("sum", "", minute), sums(&events, minute), "minute {}", minute);
+            for host in [0, 2] {
+                let holds = |minute| minute >= 0 && sums(&events, minute).contains_key(&host);
+                // An episode may pass for that of the same alert one step earlier or later.
+                if (minute - wait..=minute).all(holds) && !holds(minute + 1) {
+                    let is_recorded = |minute| world.stored("ALERTS", "firing", minute).contains_key(&host);
+                    prop_assert!(world.firing.get(&host).is_some_and(|firing| firing.last() >= Some(&(minute - 1))));
+                    prop_assert!((minute - 1..=minute + 1).any(is_recorded), "host {} in minute {}", host, minute);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn punctual_rows_cause_no_correction_and_no_late_alert(
+        wait in 0..3_i64,
+        events in events(-5..30, 0..1, Just(1)),
+        failovers in prop::collection::vec(prop::bool::weighted(0.1), 45),
+    ) {
+        let mut world = World::new(wait, &events);
+        failovers.into_iter().for_each(|fails| world.step(if fails { Fault::Failover } else { Fault::None }));
+        prop_assert_eq!(world.storage.0.lock().corrections, 0);
+        for host in [0, 2] {
+            let holds = |minute| minute >= 0 && sums(&events, minute).contains_key(&host);
+            let expected = BTreeSet::from_iter((0..45).filter(|minute| (minute - wait..=*minute).all(holds)));
+            prop_assert_eq!(world.firing.remove(&host).unwrap_or_default(), expected);
+        }
+    }
+}
+
+fn error(minute: i64, delay: i64) -> Event {
+    Event { host: 0, minute, delay, weight: 1 }
+}
+
+#[test]
+fn late_episode_fires_once_and_says_when_it_happened() {
+    let world = World::new(0, &[error(10, 120)]).run(160);
+    assert_eq!(world.firing[&0], [130, 131, 132].into());
+    let said = "The condition held from 1970-01-07T22:50:00Z to 1970-01-07T22:51:00Z, according to data that arrived later.";
+    assert_eq!(world.late_annotations, [said.to_owned()].into());
+    let recorded = (0..160).filter(|minute| !world.stored("ALERTS", "firing", *minute).is_empty());
+    assert_eq!(Vec::from_iter(recorded), [10, 11]);
+}
+
+#[test]
+fn late_episode_fires_although_a_newer_one_has_fired() {
+    assert_eq!(World::new(0, &[error(10, 30), error(20, 0)]).run(50).firing[&0], [20, 21, 40, 41, 42].into());
+}
+
+#[test]
+fn sender_that_is_always_late_keeps_one_alert_firing() {
+    let events = Vec::from_iter((10..40).map(|minute| error(minute, 8)));
+    assert_eq!(World::new(2, &events).run(70).firing[&0], (19..50).collect());
+}
+
+#[test]
+fn episodes_before_the_rule_or_within_a_silence_do_not_fire() {
+    let world = World::new(0, &[error(-10, 15), error(10, 15)]);
+    world.storage.0.lock().silenced_ms = Some(START_MS + 9 * MINUTE..=START_MS + 12 * MINUTE);
+    let world = world.run(40);
+    assert!(world.firing.is_empty() && world.stored("ALERTS", "firing", 10).contains_key(&0));
+}
+
+#[test]
+fn step_that_cannot_be_evaluated_is_reported() {
+    let world = World::new(0, &[]);
+    world.storage.0.lock().failing_ms = Some(START_MS + 3 * MINUTE);
+    let mut world = world.run(5);
+    let findings = |world: &World| failing_rules("f", &world.group, &world.state, MINUTE);
+    assert!(
+        findings(&world).iter().any(|finding| finding.summary == "Cannot evaluate the rule A: many-to-many")
+    );
+    world.step(Fault::None);
+    assert!(findings(&world).is_empty());
+}
+
+#[test]
+fn only_an_edit_of_its_meaning_gives_a_rule_a_new_load_time() {
+    let load = |rules: &str, previous: &[Group], now_ms| {
+        let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().groups;
+        set_load_times(&mut groups, previous, now_ms);
+        groups
+    };
+    let first = load("{alert: A, expr: a}, {alert: B, expr: b}", &[], 1);
+    let second = load(
+        "{alert: C, expr: c}, {alert: B, expr: b > 1}, {alert: A, expr: a, annotations: {a: b}}",
+        &first,
+        2,
+    );
+    assert_eq!(Vec::from_iter(second[0].rules.iter().map(|rule| rule.loaded_at_ms)), [2, 2, 1]);
+}

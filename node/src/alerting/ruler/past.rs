@@ -1,0 +1,113 @@
+//! Connects revisions to range queries, and to the stored series of rules.
+
+use std::ops::RangeInclusive;
+
+use oteld_query::QueryError;
+use oteld_query::logql::{QueryResult, QueryTime, Samples};
+use oteld_query::promql::{Data, Labels, Matcher, MatrixSeries, Plan, QueryOutput, Sample, Timeline};
+use oteld_rules::{Group, History, Language, Query, RuleKind};
+
+use super::backend::{GroupBackend, Written};
+use super::catalog::GroupId;
+use crate::read::execute;
+use crate::read::leaf_client::{LeafOptions, QueryOutcome};
+use crate::tenancy::TenantView;
+
+impl History for GroupBackend {
+    async fn query_steps(
+        &self,
+        query: Query,
+        steps: Timeline,
+    ) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
+        let view = &self.view(&query.source_tenants);
+        match query.language {
+            Language::PromQl => self.run(self.promql_steps(view, query, steps)).await,
+            Language::LogQl => self.run(self.logql_steps(view, query, steps)).await,
+            // Its intervals cannot overlap.
+            Language::TraceQl => Ok(None),
+        }
+    }
+
+    async fn samples(
+        &self,
+        matchers: Vec<Matcher>,
+        time_ms: RangeInclusive<i64>,
+    ) -> Result<Vec<MatrixSeries>, QueryError> {
+        let read = &self.ruler.data.read;
+        let view = &self.view(&[]);
+        let options = LeafOptions { only_raw: true, skips_usage: true, ..LeafOptions::default() };
+        let plan = Plan::samples(&matchers, time_ms, &read.limits)?;
+        let series = |output, _| matrix(output).ok_or_else(QueryError::wrong_reply);
+        self.run(execute::promql::execute(read, view, options, plan, series)).await
+    }
+
+    async fn correct(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
+        self.store(samples, Written::Again).await
+    }
+
+    fn is_shared(&self, metric: &str) -> bool {
+        let ruler = &self.ruler;
+        let catalog = ruler.catalog();
+        let times =
+            |id: &GroupId, group: &Group| ruler.schedule(id, group).earlier_by(ruler.offset_ms(group));
+        let Some(own) = catalog.groups.get(&self.id).map(|group| times(&self.id, group)) else { return true };
+        catalog.of_tenant(&self.id.tenant).any(|(id, group)| {
+            *id != self.id
+                && group.rules.iter().any(|rule| rule.kind == RuleKind::Recording && rule.name == metric)
+                && times(id, group).meets(own)
+        })
+    }
+
+    fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool {
+        self.ruler.catalog().policy(&self.id.tenant).silenced_by(alert, time_ms).next().is_some()
+    }
+}
+
+impl GroupBackend {
+    async fn promql_steps(
+        &self,
+        view: &TenantView,
+        Query { text, lookback_ms, .. }: Query,
+        steps: Timeline,
+    ) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
+        let read = &self.ruler.data.read;
+        let limits = read.limits.clone();
+        let plan = self.blocking(move || Plan::range(&text, steps, lookback_ms, &limits)).await?;
+        if plan.is_range_dependent() {
+            return Ok(None);
+        }
+        let series =
+            |output: QueryOutput, _| Ok(Some(output).filter(|of| !of.is_range_dependent).and_then(matrix));
+        execute::promql::execute(read, view, LeafOptions::default(), plan, series).await
+    }
+
+    async fn logql_steps(
+        &self,
+        view: &TenantView,
+        Query { text, .. }: Query,
+        steps: Timeline,
+    ) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
+        let [start_unix_nano, end_unix_nano, step_nanos] =
+            [steps.start_ms, steps.end_ms, steps.step_ms].map(|ms| ms.max(0) as u64 * 1_000_000);
+        let plan = self
+            .plan_logql(text.clone(), QueryTime::Range { start_unix_nano, end_unix_nano, step_nanos })
+            .await?;
+        if plan.range_query(&text).is_none() {
+            return Ok(None);
+        }
+        let to_series = |Samples { labels, values }| MatrixSeries {
+            labels: Labels::from_iter(labels),
+            samples: values.into_iter().map(|(nanos, value)| ((nanos / 1_000_000) as i64, value)).collect(),
+            histograms: Vec::new(),
+        };
+        let series = move |outcome: QueryOutcome<QueryResult>| match outcome.value {
+            QueryResult::Matrix(all) => Ok(Some(all.into_iter().map(to_series).collect())),
+            _ => Ok(None),
+        };
+        execute::logql::execute(&self.ruler.data.read, view, LeafOptions::default(), plan, series).await
+    }
+}
+
+fn matrix(output: QueryOutput) -> Option<Vec<MatrixSeries>> {
+    if let Data::Matrix(series) = output.data { Some(series) } else { None }
+}

@@ -1,0 +1,148 @@
+//! Revises a group after its rows have changed, as often as its share of the CPU allows (`docs/design/alerts.md`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_cluster::state::Feature;
+use oteld_columnar::model::Signal;
+use oteld_query::QueryError;
+use oteld_rules::{Backend, Group, LATENESS_MS_MAX, Language, REVISION_PAUSE_MS_MAX, Reviser, Revision};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep};
+
+use super::Ruler;
+use super::backend::{BusyTime, GroupBackend};
+use super::catalog::GroupId;
+use super::scheduler::Work;
+use super::states::Snapshot;
+use crate::read::execute::change_feed::ChangeFeed;
+
+/// It is also the unit of the revision numbers of samples, so each revision of a step gets a greater one.
+pub(super) const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The revisions of a group may take this share of the time that its evaluations take.
+const EVALUATION_SHARE: f64 = 0.15;
+/// The revisions of all groups may always take this share of a core, so that a few rules are revised promptly.
+const CORE_SHARE: f64 = 0.01;
+/// A late alert fires for this many intervals beyond the next revision, which may extend it.
+const HOLD_INTERVALS: i64 = 3;
+/// Alertmanager drops an alert that ends within its `group_wait`.
+const HOLD_MS_MIN: i64 = 60_000;
+
+pub(super) struct RevisionTask {
+    ruler: Arc<Ruler>,
+    id: GroupId,
+    reviser: Reviser<GroupBackend>,
+    feeds: BTreeMap<Signal, ChangeFeed>,
+    busy: BusyTime,
+}
+
+impl RevisionTask {
+    pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
+        let busy = BusyTime::default();
+        let backend = GroupBackend::new(ruler.clone(), id.clone(), Work::Revision, busy.clone());
+        let reviser = Reviser::new(backend, ruler.external.clone());
+        RevisionTask { ruler, id, reviser, feeds: BTreeMap::new(), busy }
+    }
+
+    /// Runs forever. Evaluations hold `turn` while they compute the next state, and add to `evaluating`.
+    pub(super) async fn run(
+        mut self,
+        definition: watch::Receiver<Arc<Group>>,
+        turn: &Mutex<()>,
+        evaluating: &BusyTime,
+    ) {
+        let ruler = self.ruler.clone();
+        let started = Instant::now();
+        let mut evaluated = Duration::ZERO;
+        let mut pause = PAUSE_MIN;
+        loop {
+            sleep(pause).await;
+            let group = definition.borrow().clone();
+            let Some(snapshot) = self.own_snapshot() else { continue };
+            // The evaluations report an outage.
+            if self.read_changes(&group).await.is_err() {
+                continue;
+            }
+            let schedule = ruler.schedule(&self.id, &group);
+            let revision =
+                self.reviser.revise(&group, &snapshot.state, schedule, ruler.offset_ms(&group)).await;
+
+            evaluated += evaluating.take();
+            let load = evaluated.div_duration_f64(started.elapsed());
+            pause = pause_after(self.busy.take(), load, ruler.catalog().groups.len());
+            let hold_ms =
+                pause.as_millis() as i64 + HOLD_MS_MIN.max(HOLD_INTERVALS * ruler.interval_ms(&group));
+            let _turn = turn.lock().await;
+            self.apply(revision, hold_ms);
+        }
+    }
+
+    /// Returns the state of the group if this front may revise it.
+    fn own_snapshot(&self) -> Option<Arc<Snapshot>> {
+        let ruler = &self.ruler;
+        let is_enabled = !self.id.is_built_in() && ruler.local.view.state().supports(Feature::AlertGuarantee);
+        let snapshot = ruler.states.borrow().get(&self.id);
+        snapshot.filter(|snapshot| is_enabled && snapshot.is_own && ruler.owns(&self.id))
+    }
+
+    async fn read_changes(&mut self, group: &Group) -> Result<(), QueryError> {
+        let since_ms = self.ruler.now_ms() - self.ruler.offset_ms(group) - LATENESS_MS_MAX;
+        let since_unix_nano = since_ms.max(0) as u64 * 1_000_000;
+        for signal in BTreeSet::from_iter(group.rules.iter().flat_map(|rule| signals_of(rule.language))) {
+            let feed = self.feeds.entry(*signal).or_insert_with(|| ChangeFeed::new(*signal));
+            let backend = self.reviser.backend();
+            let view = backend.view(&group.source_tenants);
+            let changed =
+                backend.run(feed.poll(&self.ruler.data.read, &view, since_unix_nano..u64::MAX)).await?;
+            let Some(first_unix_nano) = changed.iter().map(|range| range.start).min() else { continue };
+            for (key, rule) in group.keyed_rules() {
+                if signals_of(rule.language).contains(signal) && !oteld_env::mutant("rules-ignore-late-rows")
+                {
+                    self.reviser.invalidate(key, (first_unix_nano / 1_000_000) as i64);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// If another front has taken the group meanwhile, it finds the same alerts.
+    fn apply(&self, revision: Revision, hold_ms: i64) {
+        let Some(mut snapshot) = self.own_snapshot().map(Arc::unwrap_or_clone) else { return };
+        let now_ms = self.ruler.now_ms();
+        let reserve =
+            |held_bytes, wanted_bytes| self.reviser.backend().reserve_alerts(held_bytes, wanted_bytes);
+        if snapshot.state.apply(revision, now_ms..now_ms + hold_ms, reserve) {
+            self.ruler.store_state(snapshot);
+        }
+    }
+}
+
+/// Returns the signals that an expression can read. A semi-join reads the other kind of records.
+fn signals_of(language: Language) -> &'static [Signal] {
+    match language {
+        Language::PromQl => &[Signal::Metrics],
+        Language::LogQl | Language::TraceQl => &[Signal::Logs, Signal::Traces],
+    }
+}
+
+/// Returns the pause after a revision that took `cost`. The evaluations of its group use the share `load` of a core.
+fn pause_after(cost: Duration, load: f64, groups: usize) -> Duration {
+    let share = (EVALUATION_SHARE * load).max(CORE_SHARE / groups.max(1) as f64);
+    cost.div_f64(share).clamp(PAUSE_MIN, Duration::from_millis(REVISION_PAUSE_MS_MAX as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_rules_are_revised_promptly_and_many_within_their_share() {
+        let seconds = |cost_ms, load, groups| {
+            pause_after(Duration::from_millis(cost_ms), load, groups).as_secs_f64().round()
+        };
+        assert_eq!(seconds(2, 0.000_01, 10), 5.0);
+        assert_eq!(seconds(30, 0.000_5, 300), 400.0);
+        assert_eq!(seconds(60_000, 0.1, 300), 900.0);
+    }
+}
