@@ -48,6 +48,8 @@ const SHOWN_BY: &[(&str, &str)] = &[
     ("rewrite-needs-the-reserve", "retention-frees-a-full-disk"),
     ("late-spans-not-counted", "derived-data-while-nodes-fail"),
     ("selector-not-applied", "derived-data-while-nodes-fail"),
+    ("rules-ignore-late-rows", "derived-data-while-nodes-fail"),
+    ("correction-without-revision", "derived-data-while-nodes-fail"),
     ("retained-trace-not-copied", "derived-data-while-nodes-fail"),
     ("partial-result-recorded", "derived-data-while-shards-are-down"),
     ("failed-rule-query-counted-as-empty", "derived-data-while-shards-are-down"),

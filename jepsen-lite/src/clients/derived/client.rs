@@ -123,7 +123,7 @@ fn span(&Span { id, start_unix_nano, has_failed }: &Span) -> Value {
     })
 }
 
-fn attribute(key: &str, value: &str) -> Value {
+pub(super) fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 

@@ -7,6 +7,7 @@ mod client;
 pub(super) mod continuous;
 mod deletion;
 mod expiry;
+mod late_rows;
 pub(super) mod policies;
 mod rules;
 mod restored;
@@ -35,6 +36,7 @@ const STATISTICS: &str = "statistics";
 const SAMPLING: &str = "sampling";
 const DELETION: &str = "deletion";
 const RULES: &str = "rules";
+const LATE_ROWS: &str = "late-rows";
 
 /// The number of services of a write of points, which spreads it over the shards.
 const SERVICES: u64 = 16;
@@ -77,9 +79,10 @@ pub(super) async fn run(shared: &Shared) -> Vec<String> {
         tail_sampling(client(SAMPLING)),
         deletion::run(client(DELETION)),
         rules::run(client(RULES), TODAY..TODAY + 60 * MINUTE),
+        late_rows::run(client(LATE_ROWS)),
         restored::run(client(RULES))
     );
-    describe_failures::<6>(outcomes.into())
+    describe_failures::<7>(outcomes.into())
 }
 
 fn describe_failures<const N: usize>(outcomes: [Result<(), LivenessFailure>; N]) -> Vec<String> {
