@@ -22,18 +22,21 @@ impl Selector {
     /// Returns whether the result depends on the individual samples between two neighbours. `time_ms` extends from the
     /// earlier neighbour to the later one, and `third_ms` is the time of the third sample from the later one on.
     fn needs_samples(&self, time_ms: Range<i64>, third_ms: i64, is_delta: bool) -> bool {
-        let Windows { first_ms, last_ms, step_ms, range_ms } = self.windows;
-        let has_edge = |before_step_ms: i64, end_ms: i64| {
-            let steps = (time_ms.start + before_step_ms - first_ms + step_ms - 1).div_euclid(step_ms).max(0);
-            let step_time_ms = first_ms.saturating_add(steps.saturating_mul(step_ms));
-            step_time_ms <= last_ms && step_time_ms - before_step_ms < end_ms
-        };
+        let is_latest = self.access == Access::Latest;
         // `irate` reads the last two samples of its range, and `rate` the last three.
-        has_edge(0, if self.access == Access::Latest { time_ms.end } else { third_ms })
+        has_edge(&self.windows, 0, time_ms.start..if is_latest { time_ms.end } else { third_ms })
             || is_delta && time_ms.contains(&self.windows.start_ms())
-            || self.access != Access::Latest && has_edge(range_ms, time_ms.end)
+            || !is_latest && has_edge(&self.windows, self.windows.range_ms, time_ms.clone())
             || self.access.needs_every_sample() && self.windows.contains(time_ms.end)
     }
+}
+
+/// Returns whether the time `before_step_ms` before any step of `windows` is in `time_ms`.
+fn has_edge(windows: &Windows, before_step_ms: i64, time_ms: Range<i64>) -> bool {
+    let Windows { first_ms, last_ms, step_ms, .. } = *windows;
+    let steps = (time_ms.start + before_step_ms - first_ms + step_ms - 1).div_euclid(step_ms).max(0);
+    let step_time_ms = first_ms.saturating_add(steps.saturating_mul(step_ms));
+    step_time_ms <= last_ms && step_time_ms - before_step_ms < time_ms.end
 }
 
 /// Keeps the samples that the extraction of raw points would return. Returns whether any had to be interpolated.
