@@ -20,7 +20,7 @@ use super::merge::insert_marker;
 use super::model::doubts::{Doubt, keeps_decreasing, rollup_keeps_decreasing};
 use super::model::ha_counters;
 use super::model::instants::millis;
-use super::model::writers::Extent;
+use super::model::writers::{Arrival, Extent};
 use super::model::{Lane, each_lane, with_margin};
 use super::promotion::Promotion;
 use super::rollup::{self, Access, Histories, History, RollupSpan};
@@ -571,7 +571,7 @@ impl RawReader<'_, '_, '_> {
         let windows = selected.windows;
         let is_selected =
             |derived: &Labels| matches_part(matcher.matchers, &SeriesLabels { stored, derived });
-        each_lane(&found, range, selected.selector.births(), budget, |lane| {
+        each_lane(&found, range, selected.selector.births(), Arrival::Ongoing, budget, |lane| {
             let mut scratch = budget.reservation();
             if is_scalar {
                 samples::extract_scalars(lane, &windows, scalars, &mut scratch)?;

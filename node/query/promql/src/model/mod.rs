@@ -12,7 +12,7 @@
 //! A decision about a point depends only on the points within [`MARGIN_NANOS`] of it, and every scan reads that margin
 //! around its range. An instant query therefore has the value of that step of a range query. Only the points of the last
 //! 15 s can be [beyond the horizon](crate::Plan::horizon_ms) of a range query. Whether a newcomer is really new
-//! depends on a whole day before it.
+//! depends on a whole day before it, and whether a writer has ended on the points after a pause of any length.
 
 pub(crate) mod writers;
 mod neighbours;
@@ -41,7 +41,7 @@ use self::instants::millis;
 use self::newcomers::{Births, Newcomer};
 use self::resets::Resets;
 use self::runs::Run;
-use self::writers::{Writer, Writers};
+use self::writers::{Arrival, Writer, Writers};
 use crate::translate::is_untyped_prometheus;
 
 /// How far the context of a point reaches in both directions: 7.5 minutes, as for the selection among HA replicas.
@@ -104,6 +104,7 @@ pub(crate) fn each_lane(
     found: &SeriesSamples<'_>,
     range: &Range<u64>,
     known_births: &Births,
+    arrival: Arrival,
     budget: &ScanBudget,
     mut visit: impl FnMut(&Lane<'_>) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
@@ -129,7 +130,7 @@ pub(crate) fn each_lane(
         return visit(&lane);
     }
     if starts.iter().fold(false, |differs, start| differs | (*start != starts[0])) {
-        return each_lane_of_several_writers(found, range, known_births, budget, &mut visit);
+        return each_lane_of_several_writers(found, range, known_births, arrival, budget, &mut visit);
     }
 
     // Only the first point of a single writer can follow a reset.
@@ -158,12 +159,13 @@ fn each_lane_of_several_writers(
     found: &SeriesSamples<'_>,
     range: &Range<u64>,
     known_births: &Births,
+    arrival: Arrival,
     budget: &ScanBudget,
     visit: &mut dyn FnMut(&Lane<'_>) -> Result<(), QueryError>,
 ) -> Result<(), QueryError> {
     let mut memory = budget.reservation();
     memory.add(writers::SEPARATION_BYTES * found.rows().len())?;
-    let all = Writers::find(found);
+    let all = Writers::find(found, arrival);
     for (rows, writers) in all.lanes(found, range) {
         let copy = (rows.len() < found.rows().len())
             .then(|| SamplesCopy::new(found, rows.iter().map(|row| (*row, *row)), budget))
@@ -197,7 +199,7 @@ fn each_lane_of_several_writers(
 pub fn concurrent_writers(found: &SeriesSamples<'_>, budget: &ScanBudget) -> Result<usize, QueryError> {
     let mut count = 0_usize;
     let mut undecided = 0;
-    each_lane(found, &(0..u64::MAX), Births::none(), budget, |lane| {
+    each_lane(found, &(0..u64::MAX), Births::none(), Arrival::Ongoing, budget, |lane| {
         count += 1;
         undecided = lane.undecided_writers;
         Ok(())

@@ -116,6 +116,14 @@ pub(crate) fn assign_lanes(extents: &[Extent]) -> Vec<usize> {
     lanes
 }
 
+/// Whether the points that were due at the end of a scan can still arrive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    Ongoing,
+    /// The scan is of a finished day, so a writer that is silent at its end has missed a point.
+    Complete,
+}
+
 /// The writers of a stored series.
 #[derive(Default)]
 pub(super) struct Writers {
@@ -132,7 +140,7 @@ pub(super) struct Writers {
 
 impl Writers {
     /// A point without a start time belongs to the writer of its neighbour.
-    pub(super) fn find(found: &SeriesSamples<'_>) -> Self {
+    pub(super) fn find(found: &SeriesSamples<'_>, arrival: Arrival) -> Self {
         // The start time of a gauge can also be that of the interval that it describes.
         let is_gauge = found.series.metric.kind == MetricKind::Gauge;
         let repeats = is_gauge.then(|| times_of_repeated_starts(found));
@@ -162,7 +170,10 @@ impl Writers {
                 all.writers.push(Writer { start_unix_nano, first_ms: time_ms, last_ms: time_ms });
                 all.writers.len() - 1
             });
-            all.writers[index].last_ms = time_ms;
+            // A gauge whose other start time has not repeated yet may be from the next writer, which would then overlap.
+            if !is_gauge || [0, stated].contains(&found.start_times_unix_nano[row]) {
+                all.writers[index].last_ms = time_ms;
+            }
             all.of_row.push(index);
         }
         let lifetimes = all.lifetimes(found);
@@ -172,7 +183,7 @@ impl Writers {
                 lifetimes.iter().filter_map(|of| Some((of.last_row, site.end_of(&of.run)?))).collect();
         }
         // An instance id says that there is one writer at a time.
-        if !has_own_instance(&found.series.resource) {
+        if arrival == Arrival::Ongoing && !has_own_instance(&found.series.resource) {
             all.extend_unconfirmed_ends(found, &lifetimes);
         }
         if !is_gauge {
@@ -185,7 +196,7 @@ impl Writers {
         let times = found.times_unix_nano;
         let mut recent_rows = vec![Vec::with_capacity(Run::POINTS); self.writers.len()];
         for (row, writer) in self.of_row.iter().enumerate().rev() {
-            let is_near = self.writers[*writer].last_ms - millis(times[row]) < MARGIN_MS;
+            let is_near = (0..MARGIN_MS).contains(&(self.writers[*writer].last_ms - millis(times[row])));
             if is_near && recent_rows[*writer].len() < Run::POINTS {
                 recent_rows[*writer].insert(0, row);
             }
@@ -224,8 +235,7 @@ impl Writers {
             cancellation_point();
             let Some(due_ms) = lifetime.due_ms() else { continue };
             let later = times[last_row..].partition_point(|time| millis(*time) < due_ms) + last_row;
-            let has_missed =
-                times.get(later).is_some_and(|time| millis(*time) - lifetime.last_ms < MARGIN_MS);
+            let has_missed = later < times.len();
             // Whether or not a counter that goes on rising has restarted, its lane has the right increase.
             let goes_on = is_counter
                 && last_row + 1 < later

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::super::model::ha_counters::looks_like_counter;
 use super::super::model::instants::millis;
+use super::super::model::writers::Arrival;
 use super::super::model::{each_lane, with_margin};
 use super::super::samples::{Names, Part, Parts, is_marker};
 use super::super::{Births, LeafSeries, Newcomer, Windows};
@@ -216,7 +217,8 @@ impl Builder<'_> {
         let all = Windows::whole(0, millis(end));
         let mut scratch = self.context.budget.reservation();
         let mut raw = Vec::new();
-        each_lane(&selected, &(start..end), &self.request.births, self.context.budget, |lane| {
+        let births = &self.request.births;
+        each_lane(&selected, &(start..end), births, Arrival::Complete, self.context.budget, |lane| {
             self.context.budget.reserve(lane.newcomers.len() * Newcomer::BYTES)?;
             self.reply.newcomers.extend(lane.newcomers);
             raw.push((

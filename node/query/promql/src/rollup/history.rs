@@ -18,6 +18,7 @@ use super::super::model::doubts::{Doubt, keeps_decreasing};
 use super::super::model::each_lane;
 use super::super::model::instants::millis;
 use super::super::model::newcomers::Newcomer;
+use super::super::model::writers::Arrival;
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_counter};
 use super::super::{LeafSeries, Selector};
@@ -180,7 +181,7 @@ impl History {
         let mut doubts = Vec::new();
         let mut newcomers = Vec::new();
         if let Some((raw, range)) = raw {
-            each_lane(raw, range, selector.births(), budget, |lane| {
+            each_lane(raw, range, selector.births(), Arrival::Ongoing, budget, |lane| {
                 doubts.extend(lane.doubts);
                 newcomers.extend(lane.newcomers);
                 let mut parts =

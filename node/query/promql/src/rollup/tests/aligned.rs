@@ -1,8 +1,6 @@
 //! Compares the values and warnings of aligned queries with those from raw points, except for the limits that
 //! `docs/metrics-model.md` lists.
 
-use std::collections::BTreeSet;
-
 use itertools::Itertools;
 
 use super::*;
@@ -14,7 +12,7 @@ const EXACT_FUNCTIONS: &str = "rate increase delta irate idelta resets changes a
 
 const DECREASES: &str = "keeps decreasing";
 /// The warnings about these senders that meet the limit "rollups carry no warnings".
-const UNRECORDED: [&str; 3] = [DECREASES, "its value continues", "has a new sender"];
+const UNRECORDED: [&str; 2] = [DECREASES, "its value continues"];
 
 /// One sender, with its raw points and its rollups.
 struct Sender {
@@ -44,47 +42,16 @@ impl Sender {
         Outputs { of_rollups, of_raw: execute(&self.set, raw) }
     }
 
-    /// Rollups and raw points may disagree on the writers of `inner`, by the limit "rollups can divide a sender into other
-    /// writers". Except for gauges, the values must then still be equal in each step that sees no restart.
-    fn check_values(&self, inner: &str, query: &str, outputs: &Outputs, steps: &Steps) {
-        let found = numbers(&outputs.of_rollups);
-        let expected = numbers(&outputs.of_raw);
-        let is_equal = found.keys().eq(expected.keys())
-            && found
-                .values()
-                .zip(expected.values())
-                .all(|(found, expected)| is_close(*found, *expected, 1e-9));
-        if is_equal {
-            return;
-        }
-        let series = self.ask(inner, steps);
-        let [of_rollups, of_raw] = [&series.of_rollups, &series.of_raw].map(writer_labels);
-        if of_rollups.is_empty() && of_raw.is_empty() {
-            assert_close(&outputs.of_rollups, &outputs.of_raw, 1e-9, query);
-        }
-        if self.kind == MetricKind::Gauge && of_rollups != of_raw {
-            return;
-        }
-        let query = format!("sum by (le) ({inner})");
-        let Outputs { of_rollups, of_raw } = self.ask(&query, steps);
-        let [found, expected] = [of_rollups, of_raw].map(|output| self.without_restarts(output, steps));
-        assert_close(&found, &expected, 1e-9, &query);
-    }
-
-    /// Removes the steps whose range has several start times.
-    fn without_restarts(&self, mut output: QueryOutput, steps: &Steps) -> QueryOutput {
-        let Data::Matrix(matrix) = &mut output.data else { panic!("not a matrix") };
-        for series in matrix {
-            series.samples.retain(|(time_ms, _)| self.has_one_start(time_ms - steps.range_ms, *time_ms));
-            series.histograms.retain(|(time_ms, _)| self.has_one_start(time_ms - steps.range_ms, *time_ms));
-        }
-        output
-    }
-
-    fn has_one_start(&self, from_ms: i64, to_ms: i64) -> bool {
-        let range = nanos(from_ms)..=nanos(to_ms);
-        let points = self.points.iter().filter(|point| range.contains(&point.time_unix_nano));
-        points.map(|point| point.start_time_unix_nano).all_equal()
+    /// Returns the first of the steps from `end_ms` on whose margin does not end with the first point of a process. Until its
+    /// next point, raw points cannot tell a restart from a second replica.
+    fn decided_end_ms(&self, end_ms: i64, step_ms: i64) -> i64 {
+        let is_decided = |end_ms: &i64| {
+            let read = self.points.partition_point(|point| point.time_unix_nano <= nanos(end_ms + MARGIN_MS));
+            let last_starts =
+                self.points[..read].iter().rev().take(2).map(|point| point.start_time_unix_nano);
+            self.kind.is_delta() || last_starts.dedup().count() < 2
+        };
+        (end_ms..).step_by(step_ms as usize).find(is_decided).unwrap()
     }
 
     /// Raw points must cause all their warnings, also if they follow rollups, and rollups no others.
@@ -114,15 +81,15 @@ impl Sender {
     }
 }
 
-fn writer_labels(output: &QueryOutput) -> BTreeSet<&str> {
-    let Data::Matrix(matrix) = &output.data else { panic!("not a matrix") };
-    matrix.iter().map(|series| series.labels.get("otel_stream")).filter(|label| !label.is_empty()).collect()
-}
-
 fn check(seed: u64, kind: MetricKind) {
     let random = &Random::from_seed(seed);
     let resolution = pick(random, &Resolution::ALL);
-    let points = random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS);
+    let mut points = random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS);
+    // The last process has a second point.
+    let last = points[points.len() - 1].clone();
+    points.extend(
+        (!kind.is_delta()).then(|| Point { time_unix_nano: last.time_unix_nano + nanos(MINUTE_MS), ..last }),
+    );
     let sender = Sender { kind, set: rolled_up(rows(kind, points.clone()), resolution), points, resolution };
     let bucket_ms = resolution.millis();
     let names: &[&str] =
@@ -139,17 +106,18 @@ fn check(seed: u64, kind: MetricKind) {
             pick(random, &["label_replace(X, 'name', '', '', '')", "sum by (le) (X)"]).replace('X', &inner);
         let first_bucket = random.in_range(0..(4 * HOUR_MS / bucket_ms) as u64) as i64;
         let start_ms = START_MS + 21 * HOUR_MS + first_bucket * bucket_ms;
-        let timeline =
-            Timeline { start_ms, end_ms: start_ms + step_ms * random.in_range(0..30) as i64, step_ms };
+        let end_ms = sender.decided_end_ms(start_ms + step_ms * random.in_range(0..30) as i64, step_ms);
+        let timeline = Timeline { start_ms, end_ms, step_ms };
         let steps = Steps { timeline, range_ms, rollup_windows: pick(random, &[11, 12, 13, 24]) };
         let outputs = sender.ask(&query, &steps);
-        sender.check_values(&inner, &query, &outputs, &steps);
+        assert_close(&outputs.of_rollups, &outputs.of_raw, 1e-9, &query);
+        assert!(numbers(&outputs.of_rollups).keys().all(|key| !key.contains("writer=")), "{query}");
         sender.check_warnings(&selector, &query, &outputs, &steps);
     }
 }
 
 #[test]
-fn senders_that_restart_around_pauses_differ_only_in_their_writers() {
+fn a_sender_that_restarts_around_pauses_is_one_writer() {
     for seed in [1, 80, 990, 1210, 1594, 1923, 1962] {
         check(seed, KINDS[seed as usize % KINDS.len()]);
     }
