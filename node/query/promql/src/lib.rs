@@ -324,6 +324,9 @@ pub struct LeafSeries {
     /// Whether the values, or their running totals, decrease only at a reset.
     #[serde(default, rename = "counter")]
     pub is_counter: bool,
+    /// Whether the counter is a sum with negative observations, which only its `births` reset.
+    #[serde(default, rename = "signed", skip_serializing_if = "std::ops::Not::not")]
+    pub is_signed: bool,
     /// Whether the values have delta temporality.
     pub delta: bool,
     /// Sample timestamps in milliseconds since the Unix epoch.
@@ -393,9 +396,10 @@ impl LeafSeries {
 
     /// Copies the samples into their wire form, leaving the labels, stream, source, writers, identity and runs unset.
     fn to_wire(&self) -> LeafSeries {
-        let LeafSeries { is_counter, delta, histograms, births, marks, omitted, .. } = self;
+        let LeafSeries { is_counter, is_signed, delta, histograms, births, marks, omitted, .. } = self;
         let mut sent = LeafSeries {
             is_counter: *is_counter,
+            is_signed: *is_signed,
             delta: *delta,
             histograms: histograms.clone(),
             births: births.clone(),

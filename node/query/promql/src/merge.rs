@@ -38,6 +38,8 @@ pub(crate) struct Series {
     pub(crate) histograms: Histograms,
     /// Sorted times at which the counter started from zero.
     pub(crate) births: Vec<i64>,
+    /// Whether only `births` reset the counter, and not its decreases.
+    pub(crate) is_signed: bool,
     /// Sorted times of the samples that only mark the start of a delta. They count once that delta does.
     pub(crate) marks: Vec<i64>,
     /// Summaries of the samples that rollups lack, sorted by time.
@@ -58,16 +60,17 @@ pub(crate) struct Samples<'a> {
     pub(crate) values: &'a [f64],
     pub(crate) histograms: &'a [Option<Arc<NativeHistogram>>],
     pub(crate) births: &'a [i64],
+    pub(crate) is_signed: bool,
     pub(crate) marks: &'a [i64],
     pub(crate) omitted: &'a [OmittedSamples],
 }
 
 impl Series {
     pub(crate) fn samples(&self) -> Samples<'_> {
-        let Series { labels, increments, totals, times, values, histograms, births, marks, omitted, .. } =
-            self;
+        let Series { labels, increments, times, values, histograms, births, marks, omitted, .. } = self;
+        let Series { totals, is_signed, .. } = *self;
         let increments = increments.as_ref();
-        Samples { labels, increments, totals: *totals, times, values, histograms, births, marks, omitted }
+        Samples { labels, increments, totals, times, values, histograms, births, is_signed, marks, omitted }
     }
 }
 
@@ -232,6 +235,7 @@ fn merge_series(
     memory: &mut MemoryReservation<'_>,
 ) -> Result<Series, QueryError> {
     let is_synthesized = parts.iter().all(LeafSeries::is_synthesized);
+    let is_signed = parts.iter().any(|part| part.is_signed);
     let mut births: Vec<i64> = parts.iter().flat_map(|part| part.births.iter().copied()).collect();
     births.sort_unstable();
     let marks = merged_marks(&parts);
@@ -251,6 +255,7 @@ fn merge_series(
         values,
         histograms,
         births,
+        is_signed,
         marks,
         omitted,
         is_synthesized,

@@ -11,7 +11,7 @@ use oteld_query_foundation::QueryError;
 use super::labels::{Labels, METRIC_NAME, Matchers};
 use super::merge::insert_marker;
 use super::model::instants::{Instant, Instants, millis};
-use super::model::{Lane, is_monotonic};
+use super::model::{Lane, is_monotonic, signed_sums};
 use super::native::NativeHistogram;
 use super::number::format_float;
 use super::translate::family_name;
@@ -176,6 +176,7 @@ fn describe(series: &mut LeafSeries, lane: &Lane<'_>, part: Part, windows: &Wind
     if series.is_counter {
         series.births.extend(lane.births.iter().filter(|birth_ms| **birth_ms >= windows.start_ms()));
     }
+    series.is_signed = part == Part::Sum && signed_sums::is_signed(series, lane);
 }
 
 /// Extracts the samples of a gauge or sum into `series`, replacing its contents. See [`Parts::extract`].

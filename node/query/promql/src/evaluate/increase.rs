@@ -237,7 +237,7 @@ mod tests {
             let labels = &Labels::default();
             let values = &vec![0.0; times.len()];
             let last = times.len() - 1;
-            let series = without_stale(Samples { labels, increments: None, totals: None, times: &times, values, histograms: &[], births: &[], marks: &[], omitted: &[] });
+            let series = without_stale(Samples { labels, increments: None, totals: None, times: &times, values, histograms: &[], births: &[], is_signed: false, marks: &[], omitted: &[] });
             let end_ms = times[last] + to_end_ms;
             let window = WindowCursor::default().advance(&series, 0, end_ms, end_ms).unwrap();
             let expected = limited_extrapolation(times[last] - times[0], last, [times[0], to_end_ms], first, difference);

@@ -47,7 +47,8 @@ impl<'a> Window<'a> {
 
     /// Returns whether the value or the start time of sample `at` shows a counter reset. A negative delta is none.
     pub(super) fn is_reset(&self, at: usize) -> bool {
-        !self.delta && (self.is_decrease(at) || self.start_time_before(at).is_some())
+        !self.delta
+            && (self.resets_at_decreases() && self.is_decrease(at) || self.start_time_before(at).is_some())
     }
 
     /// Reports a counter function of gauge histograms, or a gauge function of counter histograms.

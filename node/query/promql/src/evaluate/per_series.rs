@@ -143,6 +143,7 @@ impl<'a> SeriesEvaluator<'a> {
             values,
             histograms,
             births,
+            is_signed: series.is_signed,
             marks,
             omitted,
         };

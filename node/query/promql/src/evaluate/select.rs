@@ -123,6 +123,8 @@ pub(super) struct RangeSeries<'a> {
     pub(super) increments: Option<&'a Increments>,
     /// Sorted times at which the counter started from zero.
     pub(super) births: Cow<'a, [i64]>,
+    /// Whether only `births` reset the counter, and not its decreases.
+    is_signed: bool,
     /// Summaries of the samples that rollups lack, sorted by time. No window ends among the samples of one.
     omitted: &'a [OmittedSamples],
     /// Sorted times of the samples that only mark the start of a delta.
@@ -182,10 +184,19 @@ impl<'a> Window<'a> {
         self.times.len() + self.omitted.iter().map(|omitted| omitted.count as usize).sum::<usize>()
     }
 
+    /// Returns whether a decrease is a counter reset.
+    pub(super) fn resets_at_decreases(&self) -> bool {
+        !self.series.is_signed
+    }
+
     /// Returns the increase of a counter that the resets among the omitted samples hide.
     #[inline]
     pub(super) fn hidden_increase(&self) -> f64 {
-        self.omitted.iter().map(|omitted| omitted.hidden_increase).sum()
+        self.omitted
+            .iter()
+            .filter(|_| self.resets_at_decreases())
+            .map(|omitted| omitted.hidden_increase)
+            .sum()
     }
 
     #[inline]
@@ -216,7 +227,7 @@ impl<'a> Window<'a> {
 
 /// Returns the indexes of the samples that follow a counter reset, detected by a decrease or by a new start
 /// time.
-fn restarts(times: &[i64], values: &[f64], births: &[i64]) -> Vec<usize> {
+fn restarts(RangeSeries { times, values, births, is_signed, .. }: &RangeSeries<'_>) -> Vec<usize> {
     // Most series have none, which a loop without branches finds out faster.
     let decreases =
         values.iter().zip(values.iter().skip(1)).fold(false, |any, (before, value)| any | (value < before));
@@ -230,7 +241,7 @@ fn restarts(times: &[i64], values: &[f64], births: &[i64]) -> Vec<usize> {
         births.peek().is_some_and(|birth_ms| *birth_ms < before_ms)
     };
     (1..values.len())
-        .filter(|at| is_born(times[at - 1], times[*at]) || values[*at] < values[at - 1])
+        .filter(|at| is_born(times[at - 1], times[*at]) || !is_signed && values[*at] < values[at - 1])
         .collect()
 }
 
@@ -249,6 +260,7 @@ impl<'a> RangeSeries<'a> {
             histograms,
             increments,
             births,
+            is_signed: false,
             omitted: &[],
             marks: &[],
             restarts: Vec::new(),
@@ -260,7 +272,7 @@ impl<'a> RangeSeries<'a> {
         let is_of_counter =
             matches!(function, RangeFunction::Rate | RangeFunction::Increase | RangeFunction::Irate);
         if is_of_counter && self.increments.is_none() {
-            self.restarts = restarts(&self.times, &self.values, &self.births);
+            self.restarts = restarts(&self);
         }
         self
     }
@@ -474,6 +486,7 @@ pub(super) fn without_stale(series: Samples<'_>) -> RangeSeries<'_> {
     RangeSeries {
         omitted: series.omitted,
         marks: series.marks,
+        is_signed: series.is_signed,
         ..RangeSeries::new(labels, samples, histograms, series.increments, births)
     }
 }

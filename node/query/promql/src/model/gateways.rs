@@ -173,7 +173,7 @@ struct Candidate<'a> {
     sources: &'a [Labels],
     turns: Vec<Turn>,
     is_delta: bool,
-    /// Whether the streams are cumulative counters.
+    /// Whether the streams are cumulative counters that only a reset decreases.
     is_counter: bool,
     /// Whether they have common start times.
     is_confirmed: bool,
@@ -182,7 +182,8 @@ struct Candidate<'a> {
 impl<'a> Candidate<'a> {
     fn new(series: &'a [LeafSeries], group: &'a [usize], sources: &'a [Labels]) -> Self {
         let is_delta = series[group[0]].delta;
-        let is_counter = series[group[0]].is_counter && !is_delta;
+        let is_counter =
+            series[group[0]].is_counter && !is_delta && !group.iter().any(|index| series[*index].is_signed);
         let is_confirmed = share_start_times(series, group);
         Candidate { series, group, sources, turns: turns(series, group), is_delta, is_counter, is_confirmed }
     }

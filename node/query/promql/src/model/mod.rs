@@ -17,6 +17,7 @@
 pub(crate) mod writers;
 mod neighbours;
 mod resets;
+pub(crate) mod signed_sums;
 pub(crate) mod newcomers;
 pub(crate) mod evidence;
 pub(crate) mod runs;

@@ -18,6 +18,7 @@ use super::super::model::doubts::{Doubt, keeps_decreasing};
 use super::super::model::each_lane;
 use super::super::model::instants::millis;
 use super::super::model::newcomers::Newcomer;
+use super::super::model::signed_sums;
 use super::super::model::writers::Arrival;
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_counter};
@@ -154,6 +155,35 @@ impl History {
     /// Returns the selected series that derive from the blocks followed by the points of `raw` in its range. The
     /// caller must [`restrict`](super::restrict) them to the selector's windows.
     pub(crate) fn read(
+        &self,
+        names: &Arc<Names>,
+        raw: Option<(&SeriesSamples<'_>, &Range<u64>)>,
+        is_selected: impl Fn(&Labels) -> bool,
+        selector: &Selector,
+        (budget, memory): (&ScanBudget, &mut MemoryReservation<'_>),
+    ) -> Result<DerivedSeries, QueryError> {
+        let mut read = self.concatenate(names, raw, is_selected, selector, (budget, memory))?;
+        if !selector.is_counter || self.series.metric.kind.is_scalar() {
+            return Ok(read);
+        }
+        // Blocks do not record whether a sum is signed. Few sums decrease, and only those need their count.
+        let [sum_labels, count_labels] =
+            [Part::Sum, Part::Count].map(|part| names.labels(&Labels::default(), part));
+        let may_be_signed = |(labels, sum): &&mut (Labels, LeafSeries)| {
+            *labels == sum_labels && !sum.writers.is_unknown() && signed_sums::falls(sum)
+        };
+        let sums = Vec::from_iter(read.series.iter_mut().filter(may_be_signed));
+        if !sums.is_empty() {
+            let counts =
+                self.concatenate(names, raw, |labels| *labels == count_labels, selector, (budget, memory))?;
+            let is_signed = !counts.series.iter().any(|(_, count)| signed_sums::falls(count));
+            sums.into_iter().for_each(|(_, sum)| sum.is_signed = is_signed);
+        }
+        Ok(read)
+    }
+
+    /// Same as [`Self::read`], but finds no signed sums.
+    fn concatenate(
         &self,
         names: &Arc<Names>,
         raw: Option<(&SeriesSamples<'_>, &Range<u64>)>,

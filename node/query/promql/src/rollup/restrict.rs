@@ -111,6 +111,9 @@ fn interpolate(
     memory: &mut MemoryReservation<'_>,
 ) -> Result<bool, QueryError> {
     let mut out = LeafSeries {
+        writers: series.writers,
+        is_counter: series.is_counter,
+        is_signed: series.is_signed,
         delta: series.delta,
         births: std::mem::take(&mut series.births),
         ..LeafSeries::default()
@@ -179,6 +182,7 @@ fn push_estimates(
                 (histogram.count, Some(Arc::new(histogram)))
             }
             None if !first.is_finite() => (first, None),
+            None if series.is_signed => (first + fraction * (last - first), None),
             // Samples that never decrease are interpolated like a counter, whichever function reads them.
             None if selector.access.is_counter() || omitted.hidden_resets == 0 && first <= last => {
                 (counter_at(fraction, first, last, omitted), None)

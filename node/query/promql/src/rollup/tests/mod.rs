@@ -2,6 +2,7 @@
 
 mod aligned;
 mod lifecycle;
+mod senders;
 
 use std::collections::BTreeMap;
 
