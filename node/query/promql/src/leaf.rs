@@ -366,6 +366,7 @@ impl SeriesCollector<'_> {
         let memory = (self.context.budget, &mut scratch);
         let read = history.read(names, raw, is_selected, self.selector, memory)?;
         self.report(&read.newcomers)?;
+        self.census.add_rollups(&read.periods, &stored, self.context.budget)?;
         for (derived, mut samples) in read.series {
             if rollup::restrict(&mut samples, self.selector, &mut scratch)? {
                 self.warnings.insert(rollup::APPROXIMATE.to_owned());

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use oteld_columnar::model::TENANT_LABEL;
+use oteld_columnar::model::{MetricKind, TENANT_LABEL};
 use oteld_columnar::scan::{ScanBudget, SeriesSamples};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::doubts::{Doubt, shared_name_warning};
 use super::instants::millis;
 use super::newcomers::Births;
-use super::replacements::Presences;
+use super::replacements::{Presences, periods};
 use super::resets::is_relayed;
 use super::runs::Run;
 use super::streams::SITE_LABELS;
@@ -80,6 +80,12 @@ struct Service {
 }
 
 impl Census {
+    /// Returns whether this round of `selector` must find out when the instances that send a kind of metric were replaced.
+    #[inline]
+    pub(crate) fn needs_periods(selector: &Selector, kind: MetricKind) -> bool {
+        selector.conclusions.is_none() && selector.sees_ends() && !is_monotonic(kind) && !kind.is_delta()
+    }
+
     /// Adds a stored series, with the points in the margins. `is_one_name` says whether the selector has an exact metric name.
     #[inline]
     pub(crate) fn add(
@@ -93,12 +99,9 @@ impl Census {
         let Some(sender) = labels.sender() else { return Ok(()) };
         let metric = &found.series.metric;
         let mut bytes = 0;
-        let service = self.0.entry(sender.service).or_insert_with(|| {
-            bytes += SERVICE_BYTES;
-            Service::default()
-        });
-        if selector.sees_ends() && !is_monotonic(metric.kind) && !metric.kind.is_delta() {
-            bytes += service.presences.add(sender.site, sender.instance, found);
+        let service = self.service(sender, &mut bytes);
+        if Census::needs_periods(selector, metric.kind) {
+            bytes += service.presences.add(sender.site, sender.instance, periods(found));
         }
         if is_one_name {
             bytes += service.metrics.add(sender.instance, xxh3_64(metric.name.as_bytes()), found);
@@ -117,6 +120,29 @@ impl Census {
             budget.reserve(bytes)?;
         }
         Ok(())
+    }
+
+    /// Adds the periods in which the rollups of a stored series have samples.
+    pub(crate) fn add_rollups(
+        &mut self,
+        periods: &[Run],
+        labels: &StoredLabels<'_>,
+        budget: &ScanBudget,
+    ) -> Result<(), QueryError> {
+        let Some(sender) = labels.sender().filter(|_| !periods.is_empty()) else { return Ok(()) };
+        let mut bytes = 0;
+        let service = self.service(sender, &mut bytes);
+        bytes += service.presences.add(sender.site, sender.instance, periods.iter().copied());
+        Ok(budget.reserve(bytes)?)
+    }
+
+    /// Returns the entry of a sender's service. Adds its memory to `bytes` if it is new.
+    #[inline]
+    fn service(&mut self, sender: Sender, bytes: &mut usize) -> &mut Service {
+        self.0.entry(sender.service).or_insert_with(|| {
+            *bytes += SERVICE_BYTES;
+            Service::default()
+        })
     }
 
     /// Estimates the memory size after deserialization.

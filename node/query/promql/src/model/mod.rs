@@ -27,7 +27,7 @@ pub(crate) mod streams;
 mod gateways;
 pub(crate) mod stream_label;
 pub(crate) mod census;
-mod replacements;
+pub(crate) mod replacements;
 pub(crate) mod doubts;
 pub(crate) mod ha_counters;
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::MARGIN_MS;
 use super::instants::{known_start, millis};
 use super::runs::Run;
+use super::writers::Writer;
 use crate::{LOOKBACK_MS, Windows};
 
 /// An instance is new after a silence of this length. A successor may also appear this long before the end of the instance
@@ -23,25 +24,43 @@ const SILENCE_MS: i64 = MARGIN_MS / 3;
 /// The memory of a presence in a sparsely filled B-tree.
 const PRESENCE_BYTES: usize = 3 * (size_of::<Run>() + size_of::<(u64, u64, Vec<Run>)>());
 
+/// Divides raw points at each silence.
+pub(super) fn periods(found: &SeriesSamples<'_>) -> impl Iterator<Item = Run> {
+    let mut row = 0;
+    found.times_unix_nano.chunk_by(|time, next| millis(next - time) < SILENCE_MS).map(move |times| {
+        let run = Run::over(times.iter().map(|time| millis(*time)));
+        let start_ms = known_start(found.start_times_unix_nano[row], run.first_ms);
+        row += times.len();
+        Run { start_ms, ..run }
+    })
+}
+
+/// Same as [`periods`] for the times that a block keeps of one lane. `neighbours` has the sorted indexes of those that
+/// follow omitted samples.
+pub(crate) fn rollup_periods(times_ms: &[i64], neighbours: &[i64], writers: &[Writer]) -> Vec<Run> {
+    let is_silence = |at: &usize| {
+        times_ms[*at] - times_ms[at - 1] >= SILENCE_MS && neighbours.binary_search(&(*at as i64)).is_err()
+    };
+    let bounds = [0].into_iter().chain((1..times_ms.len()).filter(is_silence)).chain([times_ms.len()]);
+    let period = |(first, end): (usize, usize)| {
+        let run = Run::over(times_ms[first..end].iter().copied());
+        let writer = writers[..writers.partition_point(|writer| writer.first_ms <= run.first_ms)].last();
+        Run { start_ms: writer.and_then(|writer| known_start(writer.start_unix_nano, run.first_ms)), ..run }
+    };
+    bounds.tuple_windows().map(period).collect()
+}
+
 /// The periods in which each instance reported, by the hashes of its site and of itself. They are sorted, and silences
 /// separate them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Presences(BTreeMap<(u64, u64), Vec<Run>>);
 
 impl Presences {
-    /// Adds the times of one series of an instance. Returns the growth of the memory in bytes.
-    pub(super) fn add(&mut self, site: u64, instance: u64, found: &SeriesSamples<'_>) -> usize {
+    /// Adds the periods of one series of an instance. Returns the growth of the memory in bytes.
+    pub(super) fn add(&mut self, site: u64, instance: u64, periods: impl Iterator<Item = Run>) -> usize {
         let presences = self.0.entry((site, instance)).or_insert_with(|| Vec::with_capacity(1));
         let count = presences.len();
-        let mut row = 0;
-        for times in found.times_unix_nano.chunk_by(|time, next| millis(next - time) < SILENCE_MS) {
-            let run = Run::over(times.iter().map(|time| millis(*time)));
-            insert(
-                presences,
-                Run { start_ms: known_start(found.start_times_unix_nano[row], run.first_ms), ..run },
-            );
-            row += times.len();
-        }
+        periods.for_each(|period| insert(presences, period));
         presences.len().saturating_sub(count) * PRESENCE_BYTES
     }
 

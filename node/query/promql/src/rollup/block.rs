@@ -251,29 +251,50 @@ fn put_histogram(out: &mut Vec<u8>, histogram: Option<&NativeHistogram>) {
     }
 }
 
+/// The fields of a series that precede its samples.
+struct Layout {
+    scale: Scale,
+    has_histograms: bool,
+    /// The numbers of kept samples and of births.
+    samples: usize,
+    births: usize,
+    neighbours: Vec<i64>,
+}
+
 /// One series of a block.
+#[derive(Clone)]
 pub(super) struct EncodedSeries<'a> {
     reader: Reader<'a>,
     start_ms: i64,
 }
 
 impl EncodedSeries<'_> {
-    /// Decodes the series, without setting its `delta`. The summaries have only the fields that `access` reads, and
-    /// [`Access::Latest`] reads no summaries.
-    pub(super) fn decode(mut self, access: Access) -> Result<LeafSeries, FormatError> {
+    /// Returns the sorted indexes of the samples that follow omitted ones.
+    pub(super) fn neighbours(&self) -> Result<Vec<i64>, FormatError> {
+        Ok(self.clone().layout()?.neighbours)
+    }
+
+    fn layout(&mut self) -> Result<Layout, FormatError> {
         let scale = Scale(self.reader.byte()?);
         let has_histograms = self.reader.byte()? != 0;
         let samples = self.reader.count()?;
         let summaries = self.reader.count()?;
         let births = self.reader.count()?;
 
-        // Each summary lies between two samples. The indexing below relies on this check.
+        // Each summary lies between two samples. The indexing in `decode` relies on this check.
         let neighbours = self.integers(summaries)?;
         let is_inner = |at: &i64| (1..samples as i64).contains(at);
         if samples == 0 || !neighbours.iter().all(is_inner) || !neighbours.is_sorted_by(|a, b| a < b) {
             return Err(self.reader.invalid());
         }
+        Ok(Layout { scale, has_histograms, samples, births, neighbours })
+    }
 
+    /// Decodes the series, without setting its `delta`. The summaries have only the fields that `access` reads, and
+    /// [`Access::Latest`] reads no summaries.
+    pub(super) fn decode(mut self, access: Access) -> Result<LeafSeries, FormatError> {
+        let Layout { scale, has_histograms, samples, births, neighbours } = self.layout()?;
+        let summaries = neighbours.len();
         let times = self.differences(self.start_ms, samples, &neighbours)?;
         let integers = self.differences(0, samples, &neighbours)?;
         let values = integers.iter().map(|integer| scale.to_float(*integer)).collect();

@@ -18,11 +18,12 @@ use super::super::model::doubts::{Doubt, keeps_decreasing};
 use super::super::model::each_lane;
 use super::super::model::instants::millis;
 use super::super::model::newcomers::Newcomer;
+use super::super::model::replacements::rollup_periods;
 use super::super::model::signed_sums;
 use super::super::model::writers::Arrival;
 use super::super::native::NativeHistogram;
 use super::super::samples::{Names, Part, Parts, is_counter};
-use super::super::{LeafSeries, Selector};
+use super::super::{Census, LeafSeries, Run, Selector};
 use super::block::BlockReader;
 use super::concatenation::{Concatenation, WRITER_BYTES};
 use super::downsample::sum_of;
@@ -38,6 +39,8 @@ pub(crate) struct DerivedSeries {
     /// Those of the raw points. Blocks do not record theirs.
     pub doubts: Vec<(i64, Doubt)>,
     pub newcomers: Vec<Newcomer>,
+    /// The periods in which the blocks have samples, if the [`Census`] needs them.
+    pub periods: Vec<Run>,
 }
 
 /// The blocks of one stored series.
@@ -233,6 +236,8 @@ impl History {
         memory.add(WRITER_BYTES * writers.clone().count())?;
         let mut all = Concatenation::new(writers);
 
+        let needs_periods = Census::needs_periods(selector, self.series.metric.kind);
+        let mut periods = Vec::new();
         for (mut block, until_ms) in blocks {
             // A stale marker at the start of a block ends the series of the earlier blocks.
             if let Some(time_ms) = block.header.leading_marker_ms.filter(|time_ms| *time_ms < until_ms) {
@@ -241,7 +246,14 @@ impl History {
             let mut lanes = Vec::from_iter(block.lanes.iter().map(|writers| (writers.clone(), Vec::new())));
             while let Some((part, encoded)) = block.next().map_err(corrupt)? {
                 if labels_of(part).is_some() {
+                    let neighbours =
+                        needs_periods.then(|| encoded.neighbours()).transpose().map_err(corrupt)?;
                     let series = encoded.decode(access).map_err(corrupt)?;
+                    if let Some(neighbours) = neighbours {
+                        let more = rollup_periods(&series.times, &neighbours, &block.lanes[block.lane]);
+                        memory.add(2 * size_of_val(&more[..]))?;
+                        periods.extend(more);
+                    }
                     // Vectors double their capacity.
                     memory.add(2 * series.heap_bytes())?;
                     lanes[block.lane].1.push((part, series));
@@ -258,6 +270,7 @@ impl History {
             series: all.finish(&selector.windows).filter_map(labelled).collect(),
             doubts,
             newcomers,
+            periods,
         })
     }
 

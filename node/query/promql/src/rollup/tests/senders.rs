@@ -36,8 +36,46 @@ fn observed(observations: &[i64], restarts: &[usize]) -> Vec<Point> {
     points
 }
 
+/// Returns the gauge of one instance of a service, which is 1 at each of `times_ms`.
+fn instance(
+    id: usize,
+    start_ms: i64,
+    times_ms: impl Iterator<Item = i64>,
+) -> impl Iterator<Item = MetricRow> {
+    let tenant = Tenant::default();
+    let id = id.to_string();
+    let attributes = [("service.name", "shop"), ("service.instance.id", &id)].into_iter().collect();
+    let resource = Arc::new(Resource { attributes, ..Resource::default() });
+    let template = own_series(&tenant, "", ("m", "", MetricKind::Gauge), [("kind", "a")]);
+    let series = envelope::in_tenant(&tenant, &Series { resource, ..Series::clone(&template) });
+    times_ms.map(move |time_ms| MetricRow {
+        series: series.clone(),
+        point: point(time_ms, start_ms, PointValue::Int(1)),
+    })
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Each deployment replaces the only instance, shortly before a step.
+    #[test]
+    fn a_replaced_instance_ends_in_rollups(seed: u64) {
+        let random = &Random::from_seed(seed);
+        let resolution = pick(random, &Resolution::ALL);
+        let interval_ms = pick(random, &[15_000, 60_000]);
+        let has_start_times = pick(random, &[false, true]);
+        let deployments_ms = (23..=27).map(|hour| hour * HOUR_MS - random.in_range(1..300_000) as i64);
+        let bounds_ms = Vec::from_iter([21 * HOUR_MS].into_iter().chain(deployments_ms).chain([28 * HOUR_MS]));
+        let all = bounds_ms.windows(2).enumerate().flat_map(|(id, bounds_ms)| {
+            let start_ms = START_MS + bounds_ms[0];
+            let times_ms = (start_ms + interval_ms..START_MS + bounds_ms[1]).step_by(interval_ms as usize);
+            instance(id, if has_start_times { start_ms } else { 0 }, times_ms)
+        });
+        let set = rolled_up(Rows::Metrics(all.collect()), resolution);
+        for found in answers(&set, resolution, "sum(m)", HOUR_MS) {
+            prop_assert_eq!(found, [1.0; 5]);
+        }
+    }
 
     #[test]
     fn negative_observations_are_no_resets(
