@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use itertools::Itertools;
 use oteld_columnar::model::{MetricKind, TENANT_LABEL};
 use oteld_columnar::scan::{ScanBudget, SeriesSamples};
 use oteld_env::cancellation_point;
@@ -28,9 +29,6 @@ use crate::{LeafSeries, Selector};
 
 /// The size of a leaf's [`Sightings`] for one service.
 const SIGHTINGS_MAX: usize = 32;
-
-/// The number of a counter's last points that are searched for further writers.
-const RECENT_POINTS: usize = 16;
 
 /// The memory of a service without entries, and of an entry without its name, in sparsely filled B-trees.
 const SERVICE_BYTES: usize = 1280;
@@ -108,10 +106,8 @@ impl Census {
         }
         // All processes that report a host's totals have its boot time as their start time.
         if !labels.has_own_instance() && !metric.kind.is_delta() && !is_relayed(found.series) {
-            let starts = found.start_times_unix_nano;
             let hash = xxh3_64_with_seed(metric.name.as_bytes(), labels.anonymous_hash());
-            let outer = [starts[0], starts[starts.len() - 1]];
-            for start in outer.into_iter().chain(concurrent_starts(found)).filter(|start| *start != 0) {
+            for start in found.start_times_unix_nano.iter().dedup().filter(|start| **start != 0) {
                 let key = xxh3_64_with_seed(&start.to_le_bytes(), hash);
                 bytes += service.starts.add(key, stream_of(found.series), found);
             }
@@ -179,18 +175,6 @@ impl Census {
         }
         conclusions
     }
-}
-
-/// Yields the start times of the replicas that have recently taken turns in a counter. The first and the last point of each
-/// gateway's stream can be from other replicas.
-#[inline]
-fn concurrent_starts<'a>(found: &SeriesSamples<'a>) -> impl Iterator<Item = u64> + use<'a> {
-    let times = found.times_unix_nano;
-    let starts = found.start_times_unix_nano;
-    let count = if is_cumulative_counter(found.series.metric.kind) { RECENT_POINTS } else { 0 };
-    (starts.len().saturating_sub(count).max(1)..starts.len())
-        .filter(move |row| starts[*row] != starts[row - 1] && starts[*row] < times[row - 1])
-        .flat_map(move |row| [starts[row - 1], starts[row]])
 }
 
 /// What a [`Census`] means for the series of its selector.
