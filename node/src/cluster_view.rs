@@ -2,7 +2,7 @@
 //! received from peers. It never reverts to an older version (PROTOCOL, failure 12).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use oteld_cluster::shard_map::{ShardConfig, ShardMap};
@@ -11,7 +11,7 @@ use oteld_columnar::model::{Split, Splits, Tenant};
 use oteld_env::Env;
 use oteld_rpc::node::Refusal;
 use oteld_types::{ClusterId, NodeId, ReplicaId, Shard, Window};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -23,6 +23,15 @@ pub struct ClusterView {
     state: watch::Receiver<Arc<ClusterState>>,
     map: Arc<RwLock<ShardMap>>,
     lease: Lease,
+    /// The revisions of the [`TombstonePin`]s, oldest first.
+    pins: Arc<Mutex<Vec<Weak<u64>>>>,
+}
+
+/// Held by work that may write rows which a later deletion covers. That deletion is not erased until the pin is dropped
+/// (PROTOCOL, D7).
+#[must_use]
+pub struct TombstonePin {
+    _revision: Arc<u64>,
 }
 
 impl ClusterView {
@@ -30,7 +39,8 @@ impl ClusterView {
     pub fn follow(env: &Env, state: watch::Receiver<Arc<ClusterState>>) -> Self {
         let mut map = ShardMap::default();
         map.adopt_state(&state.borrow().shards);
-        let view = ClusterView { state, map: Arc::new(RwLock::new(map)), lease: Lease::default() };
+        let map = Arc::new(RwLock::new(map));
+        let view = ClusterView { state, map, lease: Lease::default(), pins: Arc::default() };
         let mut changes = view.state.clone();
         let map = view.map.clone();
         env.tasks.spawn(async move {
@@ -50,6 +60,27 @@ impl ClusterView {
     /// Tells whether [`Self::state`] has all changes of access.
     pub fn lease(&self) -> &Lease {
         &self.lease
+    }
+
+    /// Pins the current revision of the tombstones. The caller must read them afterwards.
+    pub fn pin_tombstones(&self) -> TombstonePin {
+        let mut pins = self.pins.lock();
+        let current = self.state.borrow().tombstones.version.revision;
+        let shared = pins.last().and_then(Weak::upgrade).filter(|last| **last == current);
+        let revision = shared.unwrap_or_else(|| {
+            let revision = Arc::new(current);
+            pins.retain(|pin| pin.strong_count() > 0);
+            pins.push(Arc::downgrade(&revision));
+            revision
+        });
+        TombstonePin { _revision: revision }
+    }
+
+    /// Returns a revision of the tombstones that all running and future writes of this node apply.
+    pub fn oldest_tombstone_revision(&self) -> u64 {
+        let pins = self.pins.lock();
+        let current = self.state.borrow().tombstones.version.revision;
+        pins.iter().find_map(Weak::upgrade).map_or(current, |pinned| *pinned)
     }
 
     /// Brings the shard map up to date with [`Self::state`], which it otherwise follows in the background.
@@ -163,4 +194,32 @@ pub fn splits(state: &ClusterState, tenant: &Tenant) -> Option<Splits> {
     let later = state.later_layouts.iter();
     let splits = later.map(|layout| (layout.from, split(layout.first, layout.shards, &layout.widths)));
     Some(Splits { first, later: splits.collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn oldest_tombstone_revision_is_the_least_of_all_pins() {
+        let env = Env::real();
+        let random = oteld_env::Random::from_seed(1);
+        let (states, state) = watch::channel(Arc::<ClusterState>::default());
+        let view = ClusterView::follow(&env, state);
+        let mut revision = 0;
+        let mut pins = Vec::new();
+        for _ in 0..2000 {
+            match random.in_range(0..4) {
+                0 => {
+                    revision += 1;
+                    states.send_modify(|state| Arc::make_mut(state).tombstones.version.revision = revision);
+                }
+                1 => pins.push((revision, view.pin_tombstones())),
+                _ if pins.is_empty() => {}
+                _ => drop(pins.remove(random.in_range(0..pins.len() as u64) as usize)),
+            }
+            let expected = pins.iter().map(|(pinned, _)| *pinned).fold(revision, u64::min);
+            assert_eq!(view.oldest_tombstone_revision(), expected);
+        }
+    }
 }

@@ -50,7 +50,7 @@ pub(super) fn ancestor_setting(Ancestor { cluster_id, tenant, .. }: &Ancestor) -
     format!("{ANCESTOR_PREFIX}{cluster_id}.{}", tenant.as_deref().unwrap_or_default())
 }
 
-pub(crate) fn ancestors(state: &ClusterState) -> Vec<Ancestor> {
+pub(super) fn ancestors(state: &ClusterState) -> Vec<Ancestor> {
     let parse = |(name, value): (&String, &String)| {
         let (cluster_id, tenant) = name.strip_prefix(ANCESTOR_PREFIX)?.split_once('.')?;
         let tenant = (!tenant.is_empty()).then(|| tenant.to_owned());

@@ -7,14 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use oteld_api::admin::deletion::DeletionStatus;
 use oteld_cluster::command::{Applied, Command, Rejected};
 use oteld_cluster::state::{ClusterState, Feature};
 use oteld_columnar::batch::SeriesCache;
 use oteld_columnar::model::Tenant;
-use oteld_env::Backoff;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::zeros::IDLE_NANOS;
 use oteld_query::copy_search::{
@@ -25,9 +23,9 @@ use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
 use oteld_types::tombstone::{DAY_NANOS, Deletion, Tombstone, Tombstones, intersection};
 use oteld_types::{Signal, Window};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
-use tracing::debug;
+use tokio::time::Instant;
 
+use super::completion::fronts_behind;
 use super::plan::Plan;
 use super::{Deletions, lift, status};
 use crate::admin::verdict::ClusterReport;
@@ -35,6 +33,7 @@ use crate::gatherer::AdminError;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::TenantView;
+use crate::unsettled;
 
 /// A companion also covers this time after its creation, in which fronts may still write copies.
 const IN_FLIGHT_NANOS: u64 = 5_000_000_000;
@@ -47,66 +46,57 @@ const SEARCH_BYTES: usize = 128 << 10;
 /// The most texts of one companion. Their hashes take a fifth of the room for the queries of all tombstones.
 const ERASED_TEXTS_MAX: usize = 50_000;
 
-/// The delays between the attempts to lift the companions.
-const LIFT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(5));
+/// Rows that are at most this old when a deletion is planned may arrive, and be counted, while it searches for copies.
+const ARRIVAL_NANOS: u64 = 2 * Minute::NANOS;
 
 impl Deletions {
-    /// Returns the command that adds the tombstone of a plan, and its companions.
+    /// Returns the command that adds the tombstone of a plan. That of a request also adds its companions and its mark.
     pub(super) async fn command(&self, plan: &Plan) -> Result<Command, AdminError> {
         let deletion = plan.deletion();
         let state = self.gatherer.meta.state();
-        let started = Instant::now();
-        let mut companions = Vec::new();
-        if deletion.is_request() && state.supports(Feature::Tombstones) {
-            let search = CopySearch { read: &self.read, state: &state, deletion };
-            companions = search.companions().await.map_err(explain)?;
+        let add = |deletion: Deletion, created_unix_nano| Command::AddTombstone {
+            deletion: deletion.into(),
+            created_unix_nano,
+        };
+        if !deletion.is_request() || !state.supports(Feature::Tombstones) {
+            return Ok(add(deletion.clone(), plan.now_unix_nano()));
         }
+        let started = Instant::now();
+        let search = CopySearch { read: &self.read, state: &state, deletion };
+        let rows = search.query(DeletedRowsRequest(deletion.clone())).await.map_err(explain)?;
+        let companions = search.companions(&rows).await.map_err(explain)?;
         let created_unix_nano = plan.now_unix_nano() + started.elapsed().as_nanos() as u64;
-        for companion in &mut companions {
+
+        let mut commands = vec![add(deletion.clone(), created_unix_nano)];
+        for mut companion in companions {
             companion.time_unix_nano.end =
                 companion.time_unix_nano.end.min(created_unix_nano + IN_FLIGHT_NANOS);
+            if !companion.time_unix_nano.is_empty() {
+                commands.push(add(companion, created_unix_nano));
+            }
         }
-        companions.retain(|companion| !companion.time_unix_nano.is_empty());
+        let arriving = plan.now_unix_nano().saturating_sub(ARRIVAL_NANOS)..u64::MAX;
+        let mut deleted = Vec::from_iter(rows.time_unix_nano);
+        deleted.push(intersection(&arriving, &deletion.time_unix_nano));
+        deleted.retain(|times| !times.is_empty());
+        commands.push(unsettled::mark(deletion, created_unix_nano, &deleted));
 
-        let deletions = [deletion.clone()].into_iter().chain(companions);
-        let mut commands = Vec::from_iter(
-            deletions.map(|deletion| Command::AddTombstone { deletion: deletion.into(), created_unix_nano }),
-        );
-        if commands.len() == 1 {
-            return Ok(commands.remove(0));
-        }
         let command = Command::Each { commands };
         check_room(&state, &command)?;
         Ok(command)
     }
 
-    /// Lifts the companions that are erased, until the channel closes.
-    pub(crate) async fn lift_companions(self, mut states: watch::Receiver<Arc<ClusterState>>) {
-        let mut backoff = LIFT_BACKOFF;
-        let mut revision = 0;
-        while let Ok(tombstones) = states
-            .wait_for(|state| unlifted_companions(&state.tombstones).next().is_some())
-            .await
-            .map(|state| state.tombstones.version)
-        {
-            if std::mem::replace(&mut revision, tombstones.revision) != revision {
-                backoff.reset();
-            }
-            sleep(backoff.next_delay(&self.read.env.random)).await;
-            let report = self.gatherer.gather().await;
-            let now_unix_nano = self.read.env.clock.now_unix_nanos();
-            let finished = unlifted_companions(&report.state.tombstones).filter(|companion| {
-                companion.deletion.time_unix_nano.end + IN_FLIGHT_NANOS <= now_unix_nano
-                    && companion.created_unix_nano + IN_FLIGHT_NANOS <= now_unix_nano
-                    && lift::check(&report, companion.id).is_ok()
-            });
-            let ids = BTreeSet::from_iter(finished.map(|companion| companion.id));
-            if !ids.is_empty()
-                && let Err(error) = self.lift(ids).await
-            {
-                debug!(%error, "cannot lift the deletion of copies; retrying");
-            }
-        }
+    /// Lifts the companions that are erased, and whose text no front can still write.
+    pub(super) async fn lift_companions(&self, report: &ClusterReport) -> Result<(), AdminError> {
+        let now_unix_nano = self.read.env.clock.now_unix_nanos();
+        let finished = unlifted_companions(&report.state.tombstones).filter(|companion| {
+            companion.deletion.time_unix_nano.end + IN_FLIGHT_NANOS <= now_unix_nano
+                && companion.created_unix_nano + IN_FLIGHT_NANOS <= now_unix_nano
+                && fronts_behind(report, companion.id).next().is_none()
+                && lift::check(report, companion.id).is_ok()
+        });
+        let ids = BTreeSet::from_iter(finished.map(|companion| companion.id));
+        if ids.is_empty() { Ok(()) } else { self.lift(ids).await }
     }
 }
 
@@ -154,7 +144,7 @@ pub(super) fn is_companion(tombstone: &Tombstone) -> bool {
     Holder::of_deletion(&tombstone.deletion).is_some()
 }
 
-fn unlifted_companions(tombstones: &Tombstones) -> impl Iterator<Item = &Tombstone> {
+pub(super) fn unlifted_companions(tombstones: &Tombstones) -> impl Iterator<Item = &Tombstone> {
     tombstones.list.iter().filter(|of| is_companion(of) && of.lifted_unix_nano().is_none())
 }
 
@@ -218,11 +208,10 @@ struct CopySearch<'a> {
 
 impl CopySearch<'_> {
     /// Returns the companions. Their time ranges can end in the future.
-    async fn companions(&self) -> Result<Vec<Deletion>, QueryError> {
-        let rows = self.query(DeletedRowsRequest(self.deletion.clone())).await?;
+    async fn companions(&self, rows: &DeletedRows) -> Result<Vec<Deletion>, QueryError> {
         let mut companions = Vec::new();
         for holder in Holder::of_source(self.deletion.signal) {
-            companions.extend(self.companion(holder, &rows).await?);
+            companions.extend(self.companion(holder, rows).await?);
         }
         Ok(companions)
     }

@@ -1,6 +1,7 @@
 //! Plans and commits deletions by query, and reports their progress (`docs/design/retention.md`).
 
 mod compatible;
+mod completion;
 mod copies;
 pub(crate) mod http;
 mod lift;
@@ -158,6 +159,7 @@ fn status(report: &ClusterReport, tombstone: &Tombstone) -> DeletionStatus {
             status.pending_nodes.push(node.name.clone());
         }
     }
+    completion::add_progress(report, tombstone, &mut status);
     copies::add_progress(report, tombstone, &mut status);
     status
 }

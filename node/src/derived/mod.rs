@@ -96,6 +96,7 @@ impl DataAccess {
         let failed = |error| {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot write the {signal}: {error}"))
         };
+        let _pin = self.ingest.pin_tombstones();
         let live = remove_deleted(&self.read.env.tasks, &*self.ingest, request, Written::Now).await;
         let (request, _) = live.map_err(failed)?;
         self.ingest.write(request).await.map(drop).map_err(failed)

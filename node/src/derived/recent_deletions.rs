@@ -13,7 +13,7 @@ use oteld_query::versions::SourceVersions;
 use oteld_types::tombstone::{DAY_NANOS, Tombstone, intersection};
 
 use super::schedule::TenantListing;
-use crate::admin::backup::ancestors;
+use crate::unsettled::Mark;
 
 /// How long a deletion counts as recent. Each new owner of a window checks it again until then.
 const RECENT_NANOS: u64 = 7 * DAY_NANOS;
@@ -37,9 +37,7 @@ fn due_unix_nano(tombstone: &Tombstone) -> u64 {
 
 impl RecentDeletions {
     pub(super) fn new(state: Arc<ClusterState>, signal: Signal, now_unix_nano: u64) -> Self {
-        // A deletion that is older than the cluster was restored, and does not explain the rows that the restore omitted.
-        let created_unix_nano = if ancestors(&state).is_empty() { 0 } else { state.created_unix_nano };
-        let mut since_unix_nano = now_unix_nano.saturating_sub(RECENT_NANOS).max(created_unix_nano);
+        let mut since_unix_nano = now_unix_nano.saturating_sub(RECENT_NANOS);
         if !state.supports(Feature::StatisticsRevisions) {
             since_unix_nano = u64::MAX;
         }
@@ -60,9 +58,12 @@ impl RecentDeletions {
         self.all().filter(move |of| *of.deletion.tenant == *tenant.0)
     }
 
-    /// Returns the id of the tenant's latest deletion of copies.
-    pub(super) fn last_erasure(&self, tenant: &Tenant) -> Option<u64> {
-        self.of_tenant(tenant).filter(|of| of.deletion.signal != self.signal).map(|of| of.id).max()
+    /// Returns the parts of a time range in which an unsettled deletion has removed rows. Only there do missing rows lower the
+    /// statistics, because imported ones lack their rows too.
+    pub(super) fn removed(&self, tenant: &Tenant, time_unix_nano: &Range<u64>) -> Vec<Range<u64>> {
+        let marks = self.state.tombstones.of_tenant(&tenant.0, self.signal);
+        let deleted = marks.filter_map(|of| Mark::of(&self.state, of)).flat_map(|mark| mark.deleted());
+        deleted.map(|times| intersection(&times, time_unix_nano)).filter(|times| !times.is_empty()).collect()
     }
 
     pub(super) fn has_any(&self, tenant: &Tenant) -> bool {
@@ -99,54 +100,50 @@ impl RecentDeletions {
         }
     }
 
-    /// Returns the deletions within a time range that the last complete check of its first window may not reflect.
-    pub(super) fn pending(
+    /// Returns the lifted deletions within a time range that the last complete check of its first window may not reflect.
+    pub(super) fn pending_lifts(
         &self,
         tenant: &Tenant,
         time_unix_nano: &Range<u64>,
         checkpoints: &Checkpoints,
-    ) -> Vec<PendingDeletion> {
+    ) -> Vec<PendingLift> {
         let last = checkpoints.windows.get(&Window::of(time_unix_nano.start));
         let mut pending = Vec::new();
         for tombstone in self.of_tenant(tenant) {
             let time_unix_nano = intersection(&tombstone.deletion.extent(), time_unix_nano);
-            if !time_unix_nano.is_empty() && !last.is_some_and(|last| last.is_final(due_unix_nano(tombstone)))
+            if let Some(lift_unix_nano) = tombstone.lifted_unix_nano()
+                && !time_unix_nano.is_empty()
+                && !last.is_some_and(|last| last.is_final(due_unix_nano(tombstone)))
             {
-                pending.push(PendingDeletion {
-                    time_unix_nano,
-                    has_removed_rows: tombstone.deletion.signal == self.signal,
-                    created_unix_nano: tombstone.created_unix_nano,
-                    lift_unix_nano: tombstone.lifted_unix_nano(),
-                });
+                let created_unix_nano = tombstone.created_unix_nano;
+                pending.push(PendingLift { time_unix_nano, created_unix_nano, lift_unix_nano });
             }
         }
         pending
     }
 }
 
-pub(super) struct PendingDeletion {
-    pub time_unix_nano: Range<u64>,
-    /// If not set, it has only kept some statistics from being stored.
-    pub has_removed_rows: bool,
+pub(super) struct PendingLift {
+    time_unix_nano: Range<u64>,
     created_unix_nano: u64,
-    pub lift_unix_nano: Option<u64>,
+    lift_unix_nano: u64,
 }
 
-impl PendingDeletion {
-    /// Discards the checkpoints of the minutes that may have received rows since the deletion, if it is lifted.
+impl PendingLift {
+    /// Discards the checkpoints of the minutes that may have received rows since the deletion.
     pub(super) fn discard_rewritten(
         &self,
         SourceVersions(sources): &SourceVersions,
         checkpoints: &mut Checkpoints,
     ) {
-        let Some(lift_unix_nano) = self.lift_unix_nano else { return };
         // The times are from different clocks.
         for source in sources
             .iter()
             .filter(|of| of.modified_unix_nano.saturating_add(SETTLE_NANOS) >= self.created_unix_nano)
         {
             let written = source.first_unix_nano..source.last_unix_nano.saturating_add(1);
-            checkpoints.discard_before_lift(&intersection(&written, &self.time_unix_nano), lift_unix_nano);
+            checkpoints
+                .discard_before_lift(&intersection(&written, &self.time_unix_nano), self.lift_unix_nano);
         }
     }
 }

@@ -27,6 +27,7 @@ use oteld_query::analysis::statistics::{Aggregates, Minute};
 use oteld_query::versions::{SourceVersions, VersionsRequest};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
+use oteld_types::tombstone::Tombstone;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -263,15 +264,15 @@ impl StatisticsWriter {
     ) -> Result<Changes, QueryError> {
         let request = FingerprintsRequest { signal, time_unix_nano: time_unix_nano.clone() };
         let fingerprints = self.data.query(tenant, request).await?;
-        let deletions = self.recent_deletions(signal).pending(tenant, &time_unix_nano, checkpoints);
-        if deletions.iter().any(|deletion| deletion.lift_unix_nano.is_some()) {
+        let deletions = self.recent_deletions(signal);
+        let deleted = deletions.removed(tenant, &time_unix_nano);
+        let lifts = deletions.pending_lifts(tenant, &time_unix_nano, checkpoints);
+        if !lifts.is_empty() {
             let sources = self.data.query(tenant, VersionsRequest { signal, time_unix_nano }).await?;
-            for deletion in &deletions {
-                deletion.discard_rewritten(&sources, checkpoints);
+            for lift in &lifts {
+                lift.discard_rewritten(&sources, checkpoints);
             }
         }
-        let of_rows = deletions.into_iter().filter(|deletion| deletion.has_removed_rows);
-        let deleted = Vec::from_iter(of_rows.map(|deletion| deletion.time_unix_nano));
         let pruned = checkpoints.before_deletion.clone();
         let losses = Losses { deleted, pruned, floor_unix_nano: fingerprints.floor_unix_nano };
         let outdated = Vec::from_iter(checkpoints.outdated_after(&losses, &fingerprints));
@@ -288,6 +289,7 @@ impl StatisticsWriter {
         due_unix_nano: u64,
         verifies: bool,
     ) -> Result<Check, QueryError> {
+        let _pin = self.view.pin_tombstones();
         let now = self.data.now_unix_nanos();
         let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
         let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, verifies).await?;
@@ -326,6 +328,7 @@ impl StatisticsWriter {
         tenant: &Tenant,
         time_unix_nano: Range<u64>,
     ) -> Result<(), QueryError> {
+        let _pin = self.view.pin_tombstones();
         let signal = Signal::Traces;
         let now = self.data.now_unix_nanos();
         if self.interval.is_zero() || time_unix_nano.end <= self.data.ingest.floor(tenant, Signal::Metrics) {
@@ -336,6 +339,34 @@ impl StatisticsWriter {
         let changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
         self.store_outdated(tenant, signal, &changes, now).await?;
         self.store_zeros(tenant, signal, window, now).await
+    }
+
+    /// Computes the stored minutes again that an unsettled deletion has changed, given the event times of the rows that it has
+    /// removed. No computation from before the deletion may still be running.
+    pub(crate) async fn follow_deletion(
+        &self,
+        tombstone: &Tombstone,
+        deleted: Range<u64>,
+    ) -> Result<(), QueryError> {
+        let tenant = &Tenant::new(&tombstone.deletion.tenant);
+        let signal = tombstone.deletion.signal;
+        if signal == Signal::Metrics {
+            return Ok(());
+        }
+        // A span also affects the calls of its children, which can be in an adjacent window.
+        let affected = deleted.start.saturating_sub(Minute::NANOS)..deleted.end.saturating_add(Window::NANOS);
+        let stored = self.checkpoints(tenant, signal, &affected, false).await?.counts.into_keys();
+        for window in BTreeSet::from_iter(stored.map(|minute| minute.window())) {
+            let _pin = self.view.pin_tombstones();
+            let now = self.data.now_unix_nanos();
+            let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
+            let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
+            checkpoints.discard_since_deletion(&deleted, tombstone.created_unix_nano);
+            let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
+            changes.outdated.retain(|minute| checkpoints.counts.contains_key(minute));
+            self.store_outdated(tenant, signal, &changes, now).await?;
+        }
+        Ok(())
     }
 
     /// Stores the missing zeros of a window, and those that its events cause in the next one. The aggregates of all minutes
@@ -439,14 +470,7 @@ impl StatisticsWriter {
             let minutes = BTreeSet::from_iter(minutes.iter().copied());
             stored = self.data.query(tenant, StoredPointsRequest { signal, minutes }).await?;
         }
-        let aggregates = loop {
-            // The deletion of erased names may be lifted before a slow computation has written them.
-            let erasure = self.recent_deletions(signal).last_erasure(tenant);
-            let aggregates = self.compute(tenant, signal, minutes).await?;
-            if self.recent_deletions(signal).last_erasure(tenant) == erasure {
-                break aggregates;
-            }
-        };
+        let aggregates = self.compute(tenant, signal, minutes).await?;
         let update = stored.revise(aggregates, losses);
         let counts = update.counts();
         self.write_in_parts(tenant, update.into_rows(tenant)).await?;

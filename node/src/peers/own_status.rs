@@ -52,6 +52,8 @@ pub struct OwnStatus {
     pub erasure: ErasureStatus,
     /// The revision of the tombstones that this front applies to writes; `None` without that role.
     pub front_tombstone_revision: Option<u64>,
+    /// The least such revision of the writes that this front has in flight, or else the current one.
+    pub oldest_tombstone_revision: u64,
     /// The greatest id of a tombstone whose text this front has removed from its alerts and from the file of the ledgers.
     pub erased_alerts_id: u64,
     /// Throughput of the node's last segment transfer from a peer.

@@ -180,8 +180,8 @@ impl Front {
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(tenants));
         env.tasks.spawn(self.ruler.clone().run(peers.clone(), stop.clone()));
         let deletions = Deletions { gatherer: gatherer.clone(), read: self.read.clone() };
-        env.tasks
-            .spawn(stop.clone().run_until_cancelled_owned(deletions.lift_companions(self.view.changes())));
+        let completions = deletions.complete(self.statistics.clone(), self.view.changes());
+        env.tasks.spawn(stop.clone().run_until_cancelled_owned(completions));
         let evictions = evict_deleted_series(self.receive.series_cache.clone(), self.view.changes());
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(evictions));
         let sampling = SamplingTasks {
@@ -227,6 +227,11 @@ impl Front {
     /// Returns the revision of the tombstones that this front applies to writes.
     pub(super) fn tombstone_revision(&self) -> u64 {
         self.view.state().tombstones.version.revision
+    }
+
+    /// Returns the least such revision of this front's writes, including those in flight.
+    pub(super) fn oldest_tombstone_revision(&self) -> u64 {
+        self.view.oldest_tombstone_revision()
     }
 
     fn spawn_job(&self, env: &Env, job: impl PeriodicJob + 'static, stop: &CancellationToken) {

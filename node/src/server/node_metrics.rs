@@ -245,6 +245,10 @@ impl Inner {
                 .unwrap_or_default(),
             erasure: self.store.as_ref().map(Store::erasure_status).unwrap_or_default(),
             front_tombstone_revision: self.front.as_ref().map(|front| front.tombstone_revision()),
+            oldest_tombstone_revision: self
+                .front
+                .as_ref()
+                .map_or(0, |front| front.oldest_tombstone_revision()),
             erased_alerts_id: self.front.as_ref().map_or(0, |front| front.ruler.erased_id()),
             copy_bytes_per_second: self.parts.get().and_then(|parts| parts.fetchers.copy_bytes_per_second()),
             catching_up: self.store.is_some() && lagging.as_ref().is_none_or(|shards| !shards.is_empty()),

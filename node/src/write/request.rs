@@ -12,6 +12,7 @@ use oteld_ingest::decode::WrittenCounts;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::cluster_view::TombstonePin;
 use crate::quota::{Discard, DiscardReason};
 
 /// A decoded export request, ready to be routed.
@@ -76,6 +77,11 @@ pub trait Ingest: Send + Sync {
 
     /// Returns the metadata whose tombstones apply to new rows; `None` if there is none.
     fn metadata(&self) -> Option<Arc<ClusterState>> {
+        None
+    }
+
+    /// Returns the pin that a write holds from before it applies the tombstones until it ends; `None` without metadata.
+    fn pin_tombstones(&self) -> Option<TombstonePin> {
         None
     }
 

@@ -174,6 +174,24 @@ async fn secret_leaves_all_queries_disks_and_backups_and_never_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_is_not_erased_while_a_front_may_write_its_rows() {
+    let mut cluster = Cluster::start().await;
+    let front = cluster.front(1).clone();
+    front.store(&logs("shop", [(now() - WINDOW_NANOS, format!("login with {SECRET}"))]), Way::Grpc).await;
+    cluster.fronts[1].freeze();
+    front.expect_ctl(r#"delete logs {service_name="shop"}|="key-" --yes"#, 0, &["deletion 1"]);
+    until("only the frozen front is awaited", async || {
+        let status = front.ask("/api/v1/admin/deletions", &[]).await?[0].take();
+        assert_eq!(status["unreachable_nodes"], json!([cluster.fronts[1].name()]));
+        if status["pending_nodes"] == json!([]) { Ok(()) } else { Err(status.to_string().into()) }
+    })
+    .await;
+    cluster.fronts[1].kill();
+    cluster.fronts[1].start();
+    front.expect_ctl("delete status --wait", 0, &["erased"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_rule_deletes_only_old_selected_rows() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &[]).await;

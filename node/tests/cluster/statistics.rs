@@ -402,6 +402,33 @@ async fn statistics_follow_deletions_and_lifts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erased_deletion_has_lowered_its_statistics_and_spared_imported_ones() {
+    let dir = TempDir::new().unwrap();
+    let (_node, original) = single_node(&dir.path().join("original"), &["statistics.interval=1s"]).await;
+    let start = (now() / HOUR - 8) * HOUR;
+    let [imported, kept, deleted] = [(1, start), (2, start + MINUTE), (3, start + MINUTE)]
+        .map(|(trace, start)| span("db", trace, 1, start));
+    for export in [&imported, &kept, &deleted] {
+        original.store(export, Way::Grpc).await;
+    }
+    until_stored(&original, &json!([["db", 3, 0, 0], ["user", "db", 3, 0]])).await;
+    let files = dir.path().join("files").display().to_string();
+    original.expect_ctl(&format!("export metrics {files}"), 0, &["exported"]);
+
+    // No round of the job helps, and the first minute has no spans here.
+    let (_node, front) = single_node(&dir.path().join("copy"), &["statistics.interval=30d"]).await;
+    let import = format!("import {files}/metrics-00001.jsonl.zst --state-dir {}", dir.path().display());
+    front.expect_ctl(&import, 0, &[]);
+    for export in [&kept, &deleted] {
+        front.store(export, Way::Grpc).await;
+    }
+    let count = async || front.prometheus_value("sum(increase(traces_spanmetrics_calls_total[12h]))").await;
+    assert_eq!(count().await, Ok(3.0));
+    front.expect_ctl(&format!(r#"delete traces {{trace:id="{:032x}"}} --yes --wait"#, 3), 0, &["erased"]);
+    assert_eq!(count().await, Ok(2.0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_and_deletions_cover_more_rows_than_a_query_may_scan() {
     let dir = TempDir::new().unwrap();
     let settings = ["statistics.interval=1s", "query.rows_scanned_max=5000"];

@@ -198,6 +198,11 @@ impl FanOut {
         let priority = Priority::current();
         let is_internal = self.is_internal;
         let limits = Limits { tenant_memory_bytes_max, is_internal, priority, ..self.limits.clone() };
+        let mut tombstone_revision_min = options.tombstone_revision_min;
+        if is_internal && let Some(deletion) = self.view.state().tombstones.requests().next_back() {
+            // Derived data must not stem from rows that this front knows to be deleted (PROTOCOL, D7).
+            tombstone_revision_min = tombstone_revision_min.max(deletion.id);
+        }
         let mut restriction = Bytes::new();
         if !member.restriction.permits_all() {
             restriction = rmp_serde::to_vec_named(&member.restriction).map_err(internal)?.into();
@@ -212,7 +217,7 @@ impl FanOut {
             complete_ms_max: READ_BARRIER_TIMEOUT.as_millis() as u64,
             may_lack: false,
             partitions_max: 0,
-            tombstone_revision_min: options.tombstone_revision_min,
+            tombstone_revision_min,
             restriction,
             labels_tenant: *labels_tenant,
         })

@@ -160,6 +160,7 @@ impl ReceiveState {
     ) -> Result<IngestOutcome, Failure> {
         let _whole = self.stages.time(Stage::Receive);
         let _in_flight = oteld_env::WriteInFlight::begin();
+        let _pin = self.ingest.pin_tombstones();
         let count = self.metrics.of(export.signal, export.protocol);
         let is_compressed = export.encoding != Encoding::Identity;
         ticket.wait_for_decoding(body.len(), is_compressed).await;

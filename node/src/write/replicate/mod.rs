@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::request::{Ingest, Restored, WriteError, WriteOutcome, WriteRequest};
-use crate::cluster_view::ClusterView;
+use crate::cluster_view::{ClusterView, TombstonePin};
 use crate::peers::connections::Peers;
 use crate::storage::service::StorageParts;
 use batch_queue::BatchQueues;
@@ -97,6 +97,10 @@ impl Ingest for Replicator {
 
     fn metadata(&self) -> Option<Arc<ClusterState>> {
         Some(self.view.state())
+    }
+
+    fn pin_tombstones(&self) -> Option<TombstonePin> {
+        Some(self.view.pin_tombstones())
     }
 
     fn agreed_unix_nano(&self) -> u64 {

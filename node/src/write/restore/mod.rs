@@ -116,6 +116,7 @@ struct RestorePlan {
 impl Restore {
     /// Restores the selected rows, streaming progress to `lines` as JSON. Stops if the client disconnects.
     async fn run(self, file: Arc<SpooledSegment>, selection: Selection, lines: mpsc::Sender<Bytes>) {
+        let _pin = self.view.pin_tombstones();
         let selection = Arc::new(selection);
         let unsampled = self.unsampled_tenants(&file.segment, &selection);
         let plan = {

@@ -106,14 +106,15 @@ pub struct DeletionStatus {
     /// The segments on disks, and those in the object store, that remain to be checked or rewritten. Each replica counts its own.
     pub segments: u64,
     pub objects: u64,
-    /// The storage nodes that may still have rows in any place, including their WAL, their block cache and replaced objects.
+    /// The nodes that may still have rows in any place, including their WAL, their block cache, replaced objects and writes in
+    /// flight, or that have yet to lower the service statistics.
     pub pending_nodes: Vec<String>,
-    /// The storage nodes that did not respond. They erase their rows when they return.
+    /// The nodes that did not respond. They erase their rows when they return.
     pub unreachable_nodes: Vec<String>,
 }
 
 impl DeletionStatus {
-    /// Returns whether all storage nodes have removed the rows.
+    /// Returns whether all nodes have removed the rows.
     pub fn is_erased(&self) -> bool {
         self.pending_nodes.is_empty() && self.unreachable_nodes.is_empty()
     }

@@ -223,6 +223,15 @@ impl Checkpoints {
         });
     }
 
+    /// Discards the checkpoints of the minutes that overlap a time range, and may have been checked after a deletion. A front
+    /// that did not know the deletion yet has kept their counts.
+    pub fn discard_since_deletion(&mut self, time_unix_nano: &Range<u64>, created_unix_nano: u64) {
+        self.minutes.retain(|minute, checkpoint| {
+            checkpoint.checked_unix_nano().saturating_add(SETTLE_NANOS) < created_unix_nano
+                || !minute.overlaps(time_unix_nano)
+        });
+    }
+
     /// Discards the checkpoints of the minutes that have more than they counted, given the reply to
     /// [`Checkpoints::counts_request`]. A slow front may have added the series of an earlier computation.
     pub fn discard_exceeded(&mut self, stored: &Counts, time_unix_nano: &Range<u64>) {

@@ -95,7 +95,7 @@ pub fn stored_points(
 /// What is known about the rows that some minutes have lost since they were stored.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
-    /// The event times of the deletion requests that the stored points may not reflect yet.
+    /// The event times of the deleted rows that the stored points may still count.
     pub deleted: Vec<Range<u64>>,
     /// The minutes that a retention rule has reached. Their statistics outlive its rows.
     pub pruned: BTreeSet<Minute>,

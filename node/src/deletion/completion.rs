@@ -1,0 +1,114 @@
+//! The work of the fronts after a deletion is committed: they settle it (PROTOCOL, D7), and lift its companions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_api::admin::deletion::DeletionStatus;
+use oteld_cluster::state::{ClusterState, Node};
+use oteld_env::{Backoff, Priority};
+use oteld_types::NodeId;
+use oteld_types::tombstone::Tombstone;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+use super::Deletions;
+use super::copies::unlifted_companions;
+use crate::admin::verdict::ClusterReport;
+use crate::derived::statistics::StatisticsWriter;
+use crate::gatherer::AdminError;
+use crate::unsettled::Mark;
+
+/// The delays between the attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(5));
+
+impl Deletions {
+    /// Completes the deletions, until the channel closes.
+    pub(crate) async fn complete(
+        self,
+        statistics: StatisticsWriter,
+        mut states: watch::Receiver<Arc<ClusterState>>,
+    ) {
+        let has_work = |state: &Arc<ClusterState>| {
+            Mark::all(state).next().is_some() || unlifted_companions(&state.tombstones).next().is_some()
+        };
+        let mut backoff = BACKOFF;
+        let mut revision = 0;
+        let mut has_failed = false;
+        while let Ok(tombstones) = states.wait_for(has_work).await.map(|state| state.tombstones.version) {
+            if std::mem::replace(&mut revision, tombstones.revision) != revision {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay(&self.read.env.random)).await;
+            let report = self.gatherer.gather().await;
+            if let Err(error) = self.lift_companions(&report).await {
+                debug!(%error, "cannot lift the deletion of copies; retrying");
+            }
+            let settled = Priority::Background.scope(self.settle_all(&report, &statistics)).await;
+            if let (Err(error), false) = (&settled, has_failed) {
+                warn!(%error, "cannot update the service statistics after a deletion; retrying");
+            }
+            has_failed = settled.is_err();
+        }
+    }
+
+    /// Settles the marked deletions if this is the first front, even if one fails. Returns the first error.
+    async fn settle_all(
+        &self,
+        report: &ClusterReport,
+        statistics: &StatisticsWriter,
+    ) -> Result<(), AdminError> {
+        let mut outcome = Ok(());
+        if fronts(report).next().is_some_and(|(_, first)| *first.name == *self.gatherer.own_name) {
+            for mark in Vec::from_iter(Mark::all(&report.state)) {
+                outcome = outcome.and(self.settle(report, statistics, &mark).await);
+            }
+        }
+        outcome
+    }
+
+    /// Lowers the statistics of a deletion and removes its mark, unless a front may still write its rows.
+    async fn settle(
+        &self,
+        report: &ClusterReport,
+        statistics: &StatisticsWriter,
+        mark: &Mark<'_>,
+    ) -> Result<(), AdminError> {
+        if let Some(tombstone) = mark.tombstone(&report.state) {
+            if fronts_behind(report, tombstone.id).next().is_some() {
+                return Ok(());
+            }
+            for deleted in mark.deleted() {
+                statistics.follow_deletion(tombstone, deleted).await?;
+            }
+        }
+        self.gatherer.commit(mark.removal()).await
+    }
+}
+
+fn fronts(report: &ClusterReport) -> impl Iterator<Item = (NodeId, &Node)> {
+    report.state.current_nodes().filter(|(_, node)| node.roles.front)
+}
+
+/// Yields the fronts that may have a write in flight which does not apply a tombstone.
+pub(super) fn fronts_behind(report: &ClusterReport, id: u64) -> impl Iterator<Item = (NodeId, &Node)> {
+    fronts(report)
+        .filter(move |(node, _)| report.own.get(node).is_none_or(|own| own.oldest_tombstone_revision < id))
+}
+
+/// Adds the fronts for which a deletion waits to its status. The report has the metadata from before its responses, so
+/// the stores' responses about a settled deletion reflect all of its writes in flight.
+pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progress: &mut DeletionStatus) {
+    if Mark::of(&report.state, tombstone).is_none() {
+        return;
+    }
+    let mut awaited = Vec::from_iter(fronts_behind(report, tombstone.id));
+    if awaited.is_empty() {
+        awaited.extend(fronts(report).next());
+    }
+    for (id, node) in awaited {
+        let is_up = report.own.contains_key(&id);
+        let nodes = if is_up { &mut progress.pending_nodes } else { &mut progress.unreachable_nodes };
+        nodes.push(node.name.clone());
+    }
+}
