@@ -200,13 +200,11 @@ impl<B: Backend> Evaluator<B> {
         GroupState { time_ms, rules }
     }
 
-    /// Forgets the open series of the rules that have an alert with erased text, because a stale marker would repeat it.
+    /// Forgets the open series of the rules that have one with erased text, because a stale marker would repeat it.
     /// The next evaluation recovers the other series from its previous state.
     pub fn erase(&mut self, erasures: &Erasures) {
-        self.open_series.retain(|_, open| {
-            let mut alerts = open.iter().filter(|labels| labels.get("__name__") == series::FOR_STATE);
-            alerts.all(|labels| erasures.of_alert(labels, i64::MIN).is_none())
-        });
+        self.open_series
+            .retain(|_, open| open.iter().all(|labels| erasures.of_alert(labels, i64::MIN).is_none()));
     }
 
     /// Ends all series of a group that was deleted at `time_ms`.

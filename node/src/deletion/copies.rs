@@ -2,7 +2,7 @@
 //!
 //! A deletion is committed together with a *companion* for each holder of such copies: a tombstone of metrics with the same
 //! time of creation. Its status is part of the deletion's. Once it is erased, it is lifted, so that later rows with the same text
-//! get their statistics and alerts.
+//! get their statistics and the results of rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,11 +16,11 @@ use oteld_columnar::model::Tenant;
 use oteld_query::analysis::statistics::Minute;
 use oteld_query::analysis::statistics::zeros::IDLE_NANOS;
 use oteld_query::copy_search::{
-    Among, Copies, CopiesRequest, DeletedRows, DeletedRowsRequest, SightingsRequest,
+    Among, Copies, CopiesRequest, DeletedRows, DeletedRowsRequest, SightingsRequest, surrounding_days,
 };
 use oteld_query::promql::copies::{CopySelection, Holder, hash_text};
 use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
-use oteld_types::tombstone::{DAY_NANOS, Deletion, Tombstone, Tombstones, intersection};
+use oteld_types::tombstone::{Deletion, Tombstone, Tombstones, intersection};
 use oteld_types::{Signal, Window};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -173,7 +173,7 @@ pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progre
     }
     // Each front has the alerts in its memory, and the ledger on its disk.
     let tenant = &tombstone.deletion.tenant;
-    let has_alerts = Holder::of_deletion(&tombstone.deletion) == Some(Holder::Alerts)
+    let has_alerts = Holder::of_deletion(&tombstone.deletion) == Some(Holder::Rules)
         || report.state.rule_files.keys().any(|(owner, _)| owner == tenant)
         || report.state.alerting_items.keys().any(|key| key.tenant == *tenant);
     if has_alerts && tombstone.deletion.is_request() {
@@ -191,12 +191,6 @@ pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progre
         nodes.sort();
         nodes.dedup();
     }
-}
-
-/// Widens a time range to whole days, in which rollups are deleted.
-fn surrounding_days(time_unix_nano: Range<u64>) -> Range<u64> {
-    let Range { start, end } = time_unix_nano;
-    start - start % DAY_NANOS..end.div_ceil(DAY_NANOS).saturating_mul(DAY_NANOS)
 }
 
 /// The search for the copies of one deletion, before it is committed.
@@ -225,7 +219,7 @@ impl CopySearch<'_> {
                     copies.add(name, time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS));
                 }
             }
-            Holder::Alerts => self.remove_text_of_rules(&mut copies),
+            Holder::Rules => self.remove_text_of_rules(&mut copies),
             Holder::LogStatistics | Holder::Metadata => {}
         }
 
@@ -243,7 +237,7 @@ impl CopySearch<'_> {
         let Some(time) = erased.time_unix_nano() else { return Ok(None) };
         if erased.0.len() > ERASED_TEXTS_MAX {
             let message =
-                format!("the rows have over {ERASED_TEXTS_MAX} names that statistics or alerts repeat");
+                format!("the rows have over {ERASED_TEXTS_MAX} names that statistics or rules repeat");
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         }
         let selection =
@@ -266,7 +260,7 @@ impl CopySearch<'_> {
             Holder::SpanStatistics | Holder::LogStatistics => {
                 start..end.saturating_add(STATISTICS_DELAY_NANOS)
             }
-            Holder::Alerts => start..u64::MAX,
+            Holder::Rules => start..u64::MAX,
             Holder::Metadata => return Some(0..u64::MAX),
         };
         // Before the floor, nothing shows whether other rows had the same text.
@@ -275,7 +269,7 @@ impl CopySearch<'_> {
         Some(intersection(&surrounding_days(times), &(start..u64::MAX))).filter(|times| !times.is_empty())
     }
 
-    /// Removes the label values that the tenant's rules spell out, which their alerts can have without any row.
+    /// Removes the label values that the tenant's rules spell out, which their results can have without any row.
     fn remove_text_of_rules(&self, copies: &mut Copies) {
         if copies.0.is_empty() {
             return;

@@ -192,6 +192,37 @@ async fn deletion_is_not_erased_while_a_front_may_write_its_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recorded_series_lose_only_the_deleted_text() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
+    let time = now() - 600_000_000_000;
+    front.store(&logs("shop", [SECRET, "ada"].map(|user| (time, format!("user={user}")))), Way::Grpc).await;
+    // The evaluation that finds the series gone must come after the range of the companion, like any at the default interval.
+    let expr = r#"sum by (user) (count_over_time({service_name="shop"} | logfmt [1h]))"#;
+    let group =
+        json!({ "name": "g", "interval": "15s", "rules": [{ "record": "user:logins", "expr": expr }] });
+    let file = dir.path().join("rules.yaml");
+    std::fs::write(&file, json!({ "groups": [group] }).to_string()).unwrap();
+    front.expect_ctl(&format!("rules load {}", file.display()), 0, &[]);
+    let users = async || front.ask("/prometheus/api/v1/label/user/values", &[]).await.unwrap()["data"].take();
+    let until_samples = async |count: f64| {
+        until("the rule is evaluated", async || {
+            let found = front
+                .prometheus_value("sum(count_over_time(user:logins{user='ada'}[1h])) or vector(0)")
+                .await?;
+            if found >= count { Ok(()) } else { Err(found.to_string().into()) }
+        })
+        .await;
+    };
+    until_samples(1.0).await;
+    assert_eq!(users().await, json!(["ada", SECRET]));
+    front.expect_ctl(r#"delete logs {service_name="shop"}|="key-" --yes --wait"#, 0, &["erased"]);
+    assert_eq!(users().await, json!(["ada"]));
+    until_samples(3.0).await;
+    assert_eq!(users().await, json!(["ada"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_rule_deletes_only_old_selected_rows() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &[]).await;

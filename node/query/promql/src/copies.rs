@@ -19,6 +19,9 @@ use crate::promotion::Promotion;
 /// No series selector starts like this.
 const QUERY_PREFIX: &str = "(copies) ";
 
+/// The key in the metadata of a metric that marks the result of a rule. It is stored, so it must never change.
+pub const RULE_RESULT_KEY: &str = "oteld.rule_result";
+
 /// The labels of the service statistics whose values come from rows.
 const STATISTICS_LABELS: [&str; 4] = ["service", "span_name", "client", "server"];
 
@@ -27,21 +30,20 @@ const STATISTICS_LABELS: [&str; 4] = ["service", "span_name", "client", "server"
 pub enum Holder {
     SpanStatistics,
     LogStatistics,
-    /// `ALERTS` and `ALERTS_FOR_STATE`, which are also the alert history.
-    Alerts,
+    /// The recorded series, and `ALERTS` and `ALERTS_FOR_STATE`, which are also the alert history.
+    Rules,
     /// The metadata of remote write. Its text is the name of the metric family.
     Metadata,
 }
 
 impl Holder {
-    const ALL: [Holder; 4] =
-        [Holder::SpanStatistics, Holder::LogStatistics, Holder::Alerts, Holder::Metadata];
+    const ALL: [Holder; 4] = [Holder::SpanStatistics, Holder::LogStatistics, Holder::Rules, Holder::Metadata];
 
     fn name(self) -> &'static str {
         match self {
             Holder::SpanStatistics => "span-statistics",
             Holder::LogStatistics => "log-statistics",
-            Holder::Alerts => "alerts",
+            Holder::Rules => "rules",
             Holder::Metadata => "metadata",
         }
     }
@@ -51,7 +53,7 @@ impl Holder {
         match self {
             Holder::SpanStatistics => &[Signal::Traces],
             Holder::LogStatistics => &[Signal::Logs],
-            Holder::Alerts => &Signal::ALL,
+            Holder::Rules => &Signal::ALL,
             Holder::Metadata => &[Signal::Metrics],
         }
     }
@@ -68,7 +70,8 @@ impl Holder {
     /// Returns the holder of a metric, as far as that does not depend on the scope of the series.
     pub fn of_metric(metric: &Metric) -> Option<Self> {
         match &*metric.name {
-            "ALERTS" | "ALERTS_FOR_STATE" => Some(Holder::Alerts),
+            "ALERTS" | "ALERTS_FOR_STATE" => Some(Holder::Rules),
+            _ if metric.metadata.get(RULE_RESULT_KEY).is_some() => Some(Holder::Rules),
             name if name.starts_with("traces_") => Some(Holder::SpanStatistics),
             name if name.starts_with("logs_") => Some(Holder::LogStatistics),
             _ => (Auxiliary::of(metric) == Some(Auxiliary::Metadata)).then_some(Holder::Metadata),
@@ -94,7 +97,7 @@ impl Holder {
         let keys: &[&str] = match self {
             Holder::SpanStatistics | Holder::LogStatistics => &STATISTICS_LABELS,
             Holder::Metadata => &[NAME_KEY],
-            Holder::Alerts => {
+            Holder::Rules => {
                 let labels = Promotion::new(&[]).series_labels(series);
                 let copies = labels.iter().filter(|(name, _)| is_copied_alert_label(name));
                 return copies.map(|(_, value)| value.to_owned()).collect();
@@ -104,9 +107,10 @@ impl Holder {
     }
 }
 
-/// Returns whether the value of an alert's label can come from the rows that its rule reads.
+/// Returns whether the value of a label of a rule's result can be text from the rows that the rule reads. The bounds of
+/// histograms are numbers, which any deleted line may have by accident.
 pub fn is_copied_alert_label(name: &str) -> bool {
-    !matches!(name, "__name__" | "alertname" | "alertstate")
+    !matches!(name, "__name__" | "alertname" | "alertstate" | "le" | "quantile")
 }
 
 /// Returns the number that stands for a text in a tombstone.
@@ -158,8 +162,8 @@ mod tests {
 
     #[test]
     fn stored_query_keeps_its_meaning() {
-        let selection = CopySelection { holder: Holder::Alerts, hashes: [7, hash_text("")].into() };
-        let query = "(copies) alerts 7 2d06800538d394c2".to_owned();
+        let selection = CopySelection { holder: Holder::Rules, hashes: [7, hash_text("")].into() };
+        let query = "(copies) rules 7 2d06800538d394c2".to_owned();
         assert_eq!(selection.to_query(), query);
         let deletion = Deletion { signal: Signal::Metrics, query, ..Deletion::default() };
         assert_eq!(CopySelection::of_deletion(&deletion), Some(selection));

@@ -15,12 +15,13 @@ use std::sync::Arc;
 
 use oteld_analysis::admission::OVERFLOW;
 use oteld_analysis::statistics::EXTERNAL_CLIENT;
-use oteld_columnar::model::tombstone::Deletion;
-use oteld_columnar::model::{Metric, Series, service_name};
+use oteld_columnar::model::tombstone::{DAY_NANOS, Deletion, intersection};
+use oteld_columnar::model::{Metric, Resolution, Series, Signal, service_name};
 use oteld_columnar::scan::{
     ColumnBatch, MatchSink, PointProjection, Projection, ScanError, ScanScope, SelectSeries, SeriesSamples,
 };
 use oteld_promql::copies::Holder;
+use oteld_promql::rollup::rollup_tenant;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,12 @@ const TEXT_BYTES: usize = 128;
 /// Returns the least range that includes two others.
 pub fn hull(a: Range<u64>, b: Range<u64>) -> Range<u64> {
     a.start.min(b.start)..a.end.max(b.end)
+}
+
+/// Widens a time range to whole days, in which rollups are deleted.
+pub fn surrounding_days(time_unix_nano: Range<u64>) -> Range<u64> {
+    let Range { start, end } = time_unix_nano;
+    start - start % DAY_NANOS..end.div_ceil(DAY_NANOS).saturating_mul(DAY_NANOS)
 }
 
 /// Texts, each with the range of its event times in Unix nanoseconds.
@@ -92,11 +99,22 @@ impl SelectSeries for SeriesOf {
 
 pub(crate) fn copies(context: &LeafContext<'_>, request: &CopiesRequest) -> Result<Copies, QueryError> {
     let mut copies = Copies::default();
-    let scope = &context.scope(&request.time_unix_nano);
-    each_series(context, scope, &mut SeriesOf(request.holder), |found| {
-        let texts = request.holder.texts(found.series);
-        context.budget.reserve(texts.iter().map(|text| copies.add(text, times_of(found))).sum())
-    })?;
+    let mut add = |series: &Series, time_unix_nano: Range<u64>| {
+        let texts = request.holder.texts(series);
+        context.budget.reserve(texts.iter().map(|text| copies.add(text, time_unix_nano.clone())).sum())
+    };
+    let select = &mut SeriesOf(request.holder);
+    let raw = context.scope(&request.time_unix_nano);
+    each_series(context, &raw, select, |found| add(found.series, times_of(found)))?;
+
+    // Rollups outlive the raw points. A block has a time at the end of its day.
+    let floor = context.scan.retention_floor(Signal::Metrics, &context.tenant);
+    let expired = intersection(&request.time_unix_nano, &surrounding_days(0..floor));
+    for resolution in Resolution::ALL.into_iter().filter(|_| !expired.is_empty()) {
+        let scope =
+            ScanScope { tenant: rollup_tenant(&context.tenant, resolution), ..context.scope(&expired) };
+        each_series(context, &scope, select, |found| add(found.series, surrounding_days(times_of(found))))?;
+    }
     Ok(copies)
 }
 

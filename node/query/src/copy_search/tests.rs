@@ -10,8 +10,9 @@ use oteld_columnar::model::{
 };
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Random;
-use oteld_promql::copies::{CopySelection, hash_text};
+use oteld_promql::copies::{CopySelection, RULE_RESULT_KEY, hash_text};
 use oteld_query_testing::{SHARDS, START, TestStore, padding, pick};
+use oteld_store::Floors;
 
 use super::*;
 use crate::deletion::select_rows;
@@ -40,6 +41,10 @@ fn point(metric: Metric, labels: &[(&str, &str)], time_unix_nano: u64) -> Metric
         series: Arc::new(Series { id, resource, scope, metric, attributes }),
         point: Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() },
     }
+}
+
+fn recorded(name: &str) -> Metric {
+    Metric { metadata: [(RULE_RESULT_KEY, "true")].into_iter().collect(), ..untyped_metric(name) }
 }
 
 fn login(random: &Random, ordinal: u32, outcome: &str, user: &str) -> LogRow {
@@ -107,8 +112,8 @@ async fn only_text_that_no_remaining_row_has_is_erased() {
             rows.push((Shard(ordinal % SHARDS), Rows::Logs(vec![row])));
         }
         let store = TestStore::new(random, rows).await;
-        let alert =
-            |user: &str| point(untyped_metric("ALERTS"), &[("alertname", "failed"), ("user", user)], START);
+        let metric = pick(random, &[untyped_metric("ALERTS"), recorded("logins:rate5m")]);
+        let alert = |user: &str| point(metric.clone(), &[("alertname", "failed"), ("user", user)], START);
         let alerts = Vec::from_iter(users.iter().map(|user| alert(user)));
         let of_client = point(untyped_metric("logins"), &[("user", &users[0])], START);
         remaining.insert(users[0].clone());
@@ -116,14 +121,28 @@ async fn only_text_that_no_remaining_row_has_is_erased() {
 
         let deletion = deletion(Signal::Logs, r#"{service_name="shop"} |= "failed""#, end);
         let expected = &deleted - &remaining;
-        assert_eq!(erased_texts(&store, &deletion, Holder::Alerts), expected, "seed {seed}");
+        assert_eq!(erased_texts(&store, &deletion, Holder::Rules), expected, "seed {seed}");
         if let Some(user) = expected.first() {
             let is_expected = Vec::from_iter(users.iter().map(|user| expected.contains(user)));
-            assert_eq!(is_selected(Holder::Alerts, &expected, alerts), is_expected);
+            assert_eq!(is_selected(Holder::Rules, &expected, alerts), is_expected);
             let of_client = point(untyped_metric("logins"), &[("user", user)], START);
-            assert_eq!(is_selected(Holder::Alerts, &expected, vec![of_client]), [false]);
+            assert_eq!(is_selected(Holder::Rules, &expected, vec![of_client]), [false]);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_include_expired_series_with_rollups_but_no_bucket_bounds() {
+    let rollups = rollup_tenant(&Tenant::default(), Resolution::Hour);
+    let block = point(recorded("wait:rate5m"), &[("user", "ada"), ("le", "10")], START);
+    let store = TestStore::empty().await;
+    store.append_to(&rollups, RequestId(1), [(Shard(0), Rows::Metrics(vec![block]))]).await;
+    let own = [(Tenant::default(), START + 2 * DAY_NANOS), (rollups, 0)].into();
+    let floors = Floors { own: [(Signal::Metrics, own)].into(), ..Floors::default() };
+    store.store.raise_floors(floors).await.unwrap();
+    let request = CopiesRequest { holder: Holder::Rules, time_unix_nano: 0..u64::MAX };
+    let found = merged(&store, |context| copies(context, &request));
+    assert_eq!(found.0, [("ada".to_owned(), surrounding_days(TIME))].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]

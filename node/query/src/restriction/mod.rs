@@ -8,15 +8,13 @@ mod scan;
 
 use std::collections::BTreeSet;
 
+pub use oteld_promql::copies::RULE_RESULT_KEY;
 use oteld_query_foundation::{LeafContext, Limits, QueryError, QueryErrorKind};
 use serde::{Deserialize, Serialize};
 
 use self::filter::Filter;
 use self::scan::RestrictedScan;
 use crate::dispatch::{LeafCaches, LeafReply, LeafRequest, leaf};
-
-/// The key in the metadata of a metric that marks the result of a rule. It is stored, so it must never change.
-pub const RULE_RESULT_KEY: &str = "oteld.rule_result";
 
 /// The rows that a caller may read. The default permits all.
 ///

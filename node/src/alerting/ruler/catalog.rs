@@ -103,7 +103,7 @@ impl Catalog {
             until_ms: (deletion.time_unix_nano.end / 1_000_000) as i64,
             deleted_at_ms: (created_unix_nano / 1_000_000) as i64,
         };
-        let copies = CopySelection::of_deletion(deletion).filter(|copies| copies.holder == Holder::Alerts);
+        let copies = CopySelection::of_deletion(deletion).filter(|copies| copies.holder == Holder::Rules);
         let hashes = copies.into_iter().flat_map(|copies| copies.hashes);
         self.erasures.entry(deletion.tenant.clone()).or_default().add(hashes, erasure);
         self.erasure_id = *id;
