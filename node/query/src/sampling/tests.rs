@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use oteld_analysis::errors::ErrorsRequest;
 use oteld_analysis::similar::{SimilarRequest, SimilarTraces, embed};
-use oteld_columnar::model::{RequestId, Rows, Span, SpanRow, Tenant, service_name};
+use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window, service_name};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::Random;
 use oteld_query_testing::{SHARDS, START, TestStore, pick, stream};
 use oteld_store::Floors;
 use oteld_traceql::{self as traceql, NamesOf, NamesRequest, SearchRequest, TracesRequest};
-use oteld_types::sampling::{Rates, Rule};
+use oteld_types::sampling::{Rates, Rule, TailPolicy, TraceFacts};
 
 use super::*;
 use crate::{LeafCaches, LeafReply, LeafRequest, Request};
@@ -57,13 +57,61 @@ fn by_shard(rows: &[SpanRow], keep: impl Fn(&SpanRow) -> bool) -> Vec<(Shard, Ro
 
 /// The model: decides on a whole trace at once.
 fn is_retained(policy: &TailPolicy, spans: &[SpanRow]) -> bool {
-    let SpanRow { stream, span: root } = &spans[0];
-    policy.retains(TraceFacts {
-        id: &root.trace_id,
-        has_failed: spans.iter().any(|row| row.span.status_code == 2),
-        duration_nanos: root.end_time_unix_nano - root.start_time_unix_nano,
-        root: Some((service_name(&stream.resource), &root.name)),
+    let first = &spans[0];
+    let end = spans.iter().map(|row| row.span.end_time_unix_nano).max().unwrap();
+    let later = spans.iter().filter(|row| window_of(row) > window_of(first));
+    [first].into_iter().chain(later).any(|SpanRow { stream, span }| {
+        policy.retains(TraceFacts {
+            id: &span.trace_id,
+            has_failed: spans.iter().any(|row| row.span.status_code == 2),
+            duration_nanos: end - first.span.start_time_unix_nano,
+            root: Some((service_name(&stream.resource), &span.name)),
+        })
     })
+}
+
+fn window_of(row: &SpanRow) -> Window {
+    Window::of(row.span.start_time_unix_nano)
+}
+
+fn policy(slower_than_ms: u64) -> TailPolicy {
+    let rule =
+        |service: &str, probability| Rule { service: service.to_owned(), operation: None, probability };
+    let others = Rates { probability: 0.3, rules: vec![rule("x", 0.1), rule("y", 0.7)] };
+    TailPolicy { after_seconds: 3600, slower_than_ms: Some(slower_than_ms), others }
+}
+
+async fn store_of(random: &Random, rows: &[SpanRow]) -> TestStore {
+    TestStore::new(random, rows.iter().map(|row| (shard_of(row), Rows::Traces(vec![row.clone()])))).await
+}
+
+/// Does the work of a front for one window, without raising the floor. The store has `rows`.
+async fn copy_window(
+    store: &TestStore,
+    rows: &[SpanRow],
+    policy: &TailPolicy,
+    window: Window,
+) -> RetainedTraces {
+    let mut selected = RetainedTraces::default();
+    for shard in (0..SHARDS).map(Shard) {
+        let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled: true };
+        let replies: Vec<_> =
+            store.on_leaves(&ScanBudget::unlimited(), |context| select(context, &request).unwrap());
+        replies.into_iter().for_each(|reply| selected.merge(reply));
+    }
+    let copies = by_shard(rows, |row| {
+        let own = Some(&selected.traces).filter(|_| window_of(row) == window);
+        let traces = own.or(selected.continued.get(&window_of(row)));
+        traces.into_iter().flatten().any(|(id, _)| *id == row.span.trace_id)
+    });
+    store.append_to(&Tenant::default().sampled(), RequestId(window.0.into()), copies).await;
+    selected
+}
+
+async fn raise_floor(store: &TestStore, floor_unix_nano: u64) {
+    let own = [(Tenant::default(), floor_unix_nano), (Tenant::default().sampled(), 0)].into();
+    let floors = Floors { own: [(Signal::Traces, own)].into(), ..Floors::default() };
+    store.store.raise_floors(floors).await.unwrap();
 }
 
 fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
@@ -104,12 +152,8 @@ fn results(store: &TestStore, request: &LeafRequest) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn traces_are_retained_whole_and_queries_read_them_once() {
     let random = &Random::from_seed(1);
-    let owner = Tenant::default();
     let budget = ScanBudget::unlimited();
-    let rule =
-        |service: &str, probability| Rule { service: service.to_owned(), operation: None, probability };
-    let others = Rates { probability: 0.3, rules: vec![rule("x", 0.1), rule("y", 0.7)] };
-    let policy = TailPolicy { after_seconds: 3600, slower_than_ms: Some(13_000), others };
+    let policy = policy(13_000);
     let traces = traces(random);
     let retained = BTreeSet::from_iter(
         traces.iter().filter(|spans| is_retained(&policy, spans)).map(|spans| spans[0].span.trace_id),
@@ -117,8 +161,7 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
     assert!((150..350).contains(&retained.len()));
     let rows = traces.concat();
     let caches = LeafCaches::default();
-    let store =
-        TestStore::new(random, rows.iter().map(|row| (shard_of(row), Rows::Traces(vec![row.clone()])))).await;
+    let store = store_of(random, &rows).await;
     let (vector, _) = embed(&traces[0], &budget).unwrap();
     let similar = SimilarRequest {
         trace_id: [0; 16],
@@ -130,12 +173,7 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
     let similar = LeafRequest::from(similar);
 
     for window in (0..3).map(|index| Window::of(START + index * Window::NANOS)) {
-        let mut selected = RetainedTraces::default();
-        for shard in (0..SHARDS).map(Shard) {
-            let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled: true };
-            let replies: Vec<_> = store.on_leaves(&budget, |context| select(context, &request).unwrap());
-            replies.into_iter().for_each(|reply| selected.merge(reply));
-        }
+        let selected = copy_window(&store, &rows, &policy, window).await;
         let in_window = rows.iter().filter(|row| Window::of(row.span.start_time_unix_nano) == window);
         let (kept, dropped): (Vec<_>, Vec<_>) =
             in_window.partition(|row| retained.contains(&row.span.trace_id));
@@ -143,20 +181,9 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
             [selected.counts.kept_spans, selected.counts.dropped_spans],
             [kept.len() as u64, dropped.len() as u64]
         );
-        let time = window.start_unix_nano()..window.end_unix_nano() + MARGIN_NANOS;
-        let copies = by_shard(&rows, |row| {
-            time.contains(&row.span.start_time_unix_nano)
-                && selected.traces.iter().any(|(id, _)| *id == row.span.trace_id)
-        });
-        store.append_to(&owner.sampled(), RequestId(window.0.into()), copies).await;
 
         for floor in [window.start_unix_nano(), window.end_unix_nano()] {
-            let own = [(owner.clone(), floor), (owner.sampled(), 0)].into();
-            store
-                .store
-                .raise_floors(Floors { own: [(Signal::Traces, own)].into(), ..Floors::default() })
-                .await
-                .unwrap();
+            raise_floor(&store, floor).await;
             let model = TestStore::empty().await;
             let exists = |row: &SpanRow| {
                 row.span.start_time_unix_nano >= floor || retained.contains(&row.span.trace_id)
@@ -178,6 +205,93 @@ async fn traces_are_retained_whole_and_queries_read_them_once() {
             assert_eq!(BTreeSet::from_iter(found.iter().map(|(_, trace)| trace.trace_id)), ids);
             store.store.flush().await.unwrap();
             store.store.compact().await.unwrap();
+        }
+    }
+}
+
+const WINDOWS: u64 = 6;
+
+/// Returns traces that pause for up to hours. Some parts have a root of their own.
+fn pausing_traces(random: &Random) -> Vec<Vec<SpanRow>> {
+    let mut traces = traces(random);
+    traces.truncate(150);
+    for spans in &mut traces {
+        let mut time = START + random.in_range(0..2 * Window::NANOS);
+        let first_window = Window::of(time);
+        for SpanRow { span, .. } in spans {
+            span.start_time_unix_nano = time;
+            span.end_time_unix_nano = time + SECOND;
+            if Window::of(time) > first_window && random.in_range(0..4) == 0 {
+                span.parent_span_id = [0; 8];
+            }
+            time += pick(random, &[1, 1, 1200, 7200]) * SECOND;
+        }
+    }
+    traces
+}
+
+/// Returns the sorted trace ids and span ids of those traces of `rows` that a lookup finds.
+fn stored(store: &TestStore, rows: &[SpanRow]) -> Vec<([u8; 16], [u8; 8])> {
+    let trace_ids = rows.iter().map(|row| row.span.trace_id).collect();
+    let request = TracesRequest { trace_ids, time_unix_nano: 0..u64::MAX };
+    let replies = store.on_leaves(&ScanBudget::unlimited(), |context| request.execute(context).unwrap());
+    ids(traceql::by_id::merge(replies).unwrap().values().flatten())
+}
+
+fn ids<'a>(rows: impl Iterator<Item = &'a SpanRow>) -> Vec<([u8; 16], [u8; 8])> {
+    Vec::from_iter(BTreeSet::from_iter(rows.map(|row| (row.span.trace_id, row.span.span_id))))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traces_that_pause_are_retained_or_dropped_whole() {
+    let policy = policy(3 * 3_600_000);
+    for seed in 0..4 {
+        let random = &Random::from_seed(seed);
+        let traces = pausing_traces(random);
+        let mut rows = traces.concat();
+        let store = store_of(random, &rows).await;
+        let retained = traces.iter().filter(|spans| is_retained(&policy, spans));
+        let mut expected = Vec::from_iter(retained.flatten().cloned());
+        assert!((rows.len() / 4..rows.len() * 3 / 4).contains(&expected.len()));
+
+        // The retained traces each get one more span, after all their others were sampled.
+        let last = Window::of(START + WINDOWS * Window::NANOS);
+        for window in (0..=WINDOWS).map(|index| Window::of(START + index * Window::NANOS)) {
+            if window == last {
+                let mut late = expected.clone();
+                late.dedup_by_key(|row| row.span.trace_id);
+                for SpanRow { span, .. } in &mut late {
+                    span.parent_span_id = std::mem::replace(&mut span.span_id, [7; 8]);
+                    span.status_code = 0;
+                    span.start_time_unix_nano = last.start_unix_nano() + 3600 * SECOND;
+                    span.end_time_unix_nano = span.start_time_unix_nano;
+                }
+                store.append(RequestId(1), by_shard(&late, |_| true)).await;
+                rows.extend(late.clone());
+                expected.extend(late);
+            }
+            copy_window(&store, &rows, &policy, window).await;
+            raise_floor(&store, window.end_unix_nano()).await;
+            if random.in_range(0..2) == 0 {
+                store.store.flush().await.unwrap();
+            }
+        }
+        assert_eq!(stored(&store, &rows), ids(expected.iter()), "seed {seed}");
+    }
+}
+
+#[test]
+fn part_of_a_trace_is_retained_only_if_the_trace_is() {
+    let random = &Random::from_seed(1);
+    let policy = policy(13_000);
+    let mut traces = traces(random);
+    traces.retain(|spans| spans[0].span.parent_span_id == [0; 8]);
+    for spans in &traces {
+        let part = Vec::from_iter(spans.iter().filter(|_| random.in_range(0..2) == 0).cloned());
+        let expected = is_retained(&policy, spans);
+        assert!(expected || retained_among(&policy, &part).is_empty());
+        if spans.iter().all(|row| window_of(row) == window_of(&spans[0])) {
+            assert_eq!(retained_among(&policy, spans).len(), usize::from(expected));
         }
     }
 }

@@ -16,7 +16,7 @@ use super::filter::Filter;
 use super::trace_range::TraceRange;
 
 /// The most trace ids in one lookup. A scan tests no more against the filter of a segment.
-const LOOKUP_TRACES_MAX: usize = 4096;
+pub const LOOKUP_TRACES_MAX: usize = 4096;
 /// The number of candidates that are sorted together. Their lookups then share the blocks of each filter.
 const SURVEY_TRACES_MAX: usize = 1 << 17;
 /// Memory per trace id in a set, in bytes.

@@ -53,6 +53,7 @@ pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use confidence::Bounds;
 pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
+pub use later_spans::LOOKUP_TRACES_MAX;
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
 pub use parser::{parse, parse_metrics, parse_unfinished};

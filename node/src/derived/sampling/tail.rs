@@ -10,7 +10,7 @@ use oteld_cluster::command::Command;
 use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Rows, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
-use oteld_query::sampling::{MARGIN_NANOS, SelectRequest};
+use oteld_query::sampling::{RetainedTraces, SelectRequest};
 use oteld_query::versions::VersionsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
@@ -32,6 +32,8 @@ const WAIT_ROUNDS_MAX: u32 = 60;
 const TENANT_BUDGET: Duration = Duration::from_secs(30);
 /// Time per round after which the remaining tenants wait for the next round.
 const ROUND_BUDGET: Duration = Duration::from_mins(1);
+/// The statistics of this time after a window are stored with it, because calls there have their parents in the window.
+const CALLS_NANOS: u64 = 15 * 60 * 1_000_000_000;
 /// The number of spans per read.
 const READ_SPANS: u64 = 10_000;
 
@@ -212,20 +214,20 @@ impl SamplingTasks {
         policy: &TailPolicy,
     ) -> Result<TailCounts, QueryError> {
         let Range { start, end } = window.start_unix_nano()..window.end_unix_nano();
-        // Calls at the start of the next window have their parents in this one.
-        self.statistics.store_spans(tenant, start..end + MARGIN_NANOS).await?;
-        let splits = splits(&self.view, tenant)?;
+        self.statistics.store_spans(tenant, start..end + CALLS_NANOS).await?;
         let mut counts = TailCounts::default();
-        let split = splits.at(start);
-        let follows_sampled = sampled_until_unix_nano == start && splits.at(start.saturating_sub(1)) == split;
-        for shard in split.shards() {
+        let follows_sampled = sampled_until_unix_nano > 0;
+        for shard in splits(&self.view, tenant)?.at(start).shards() {
             let request = SelectRequest { window, shard, policy: policy.clone(), follows_sampled };
-            let mut retained = self.data.query(tenant, request).await?;
-            // Neighbouring ids share a block of pages.
-            retained.traces.sort_unstable();
-            retained.traces.pop_if(|_| oteld_env::mutant("retained-trace-not-copied"));
-            self.copy_traces(tenant, &retained.traces, start..end + MARGIN_NANOS).await?;
-            counts += retained.counts;
+            let RetainedTraces { traces, continued, counts: of_shard } =
+                self.data.query(tenant, request).await?;
+            for (window, mut traces) in [(window, traces)].into_iter().chain(continued) {
+                // Neighbouring ids share a block of pages.
+                traces.sort_unstable();
+                traces.pop_if(|_| oteld_env::mutant("retained-trace-not-copied"));
+                self.copy_traces(tenant, &traces, window.start_unix_nano()..window.end_unix_nano()).await?;
+            }
+            counts += of_shard;
         }
         Ok(counts)
     }
