@@ -196,8 +196,8 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             // `write` and `read` import `storage` because a front uses its node's local store directly.
             ("storage", "config cluster_view peers"),
             ("metadata_sync", "lease cluster_view peers storage"),
-            ("write", "tenancy cluster_view peers parameters rejection quota storage"),
             ("read", "tenancy cluster_view peers parameters rejection auth quota storage"),
+            ("write", "tenancy cluster_view peers parameters rejection quota storage read"),
             ("moves", "cluster_view peers"),
             ("gatherer", "peers metadata_sync"),
             ("admin", "tenancy unsettled peers auth metadata_sync gatherer"),

@@ -92,16 +92,6 @@ impl Front {
         });
         let series_cache = Arc::new(SeriesCache::new(config.ingest.series_cache_bytes_max as usize));
         let ingest = Arc::new(replicator.with_series_cache(series_cache.clone()));
-        let dir = config.node.data_dir.join("restore");
-        let restore = Restore {
-            env: env.clone(),
-            ingest: ingest.clone(),
-            view: view.clone(),
-            peers: peers.clone(),
-            stragglers: Arc::default(),
-            dir,
-            min_free_bytes: config.storage.min_free_bytes,
-        };
         let mut receive = ReceiveState::new(env.tasks.clone(), ingest.clone(), admission);
         receive.series_cache = series_cache;
         receive.stages = env.stages.clone();
@@ -131,6 +121,17 @@ impl Front {
         let slow_log = Arc::new(SlowLog::new(config.query.slow_threshold));
         let internal = ReadState { leaf_client: Arc::new(fan_out.internal()), ..read.clone() };
         let data = DataAccess { read: internal.exhaustive(config.query.timeout), ingest: ingest.clone() };
+        let dir = config.node.data_dir.join("restore");
+        let restore = Restore {
+            env: env.clone(),
+            ingest: ingest.clone(),
+            read: data.read.clone(),
+            view: view.clone(),
+            peers: peers.clone(),
+            stragglers: Arc::default(),
+            dir,
+            min_free_bytes: config.storage.min_free_bytes,
+        };
         let of_rules = DataAccess { read: internal, ingest };
         let local_front = LocalFront { name: config.node.name.clone(), view: view.clone(), readiness };
         let jobs = JobRunner::new(local_front.clone(), peers.clone());

@@ -260,6 +260,38 @@ async fn tail_sampling_preserves_traces_and_statistics_despite_failures() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_into_sampled_windows_returns_lost_traces_but_not_dropped_ones() {
+    let dir = TempDir::new().unwrap();
+    let boundary = (now() / WINDOW - 6) * WINDOW;
+    let start = async |name: &str, traces: Range<u128>| {
+        let (node, front) = single_node(&dir.path().join(name), &["sampling.interval=1s"]).await;
+        // The child is in the next window, and so in another file.
+        front.store(&batch("shop", traces.clone(), |_| boundary - SECOND), Way::Grpc).await;
+        front.store(&batch("db", traces, |_| boundary), Way::Grpc).await;
+        (node, front)
+    };
+    let backup = dir.path().join("backup").display().to_string();
+    let (_source, source) = start("source", 1..101).await;
+    source.expect_ctl(&format!("backup {backup}"), 0, &[]);
+
+    // The target has lost half of the traces.
+    let (_target, target) = start("target", 1..51).await;
+    target.expect_ctl("sampling tail 0 --after 1h --slower-than 3s --yes --now", 0, &[]);
+    target
+        .sampling_until("the windows are sampled", |of| of["tail_until_unix_nano"] == boundary + WINDOW)
+        .await;
+    let retained = BTreeMap::from_iter((1..101).filter(|trace| trace % 10 < 2).map(|trace| (trace, 2)));
+    for _ in 0..2 {
+        target.expect_ctl(&format!("restore {backup}"), 0, &["skipped 160 spans that tail sampling drops"]);
+        assert_eq!(target.trace_sizes().await.unwrap(), retained);
+    }
+
+    target.expect_ctl("sampling off tail", 0, &[]);
+    target.expect_ctl(&format!("restore {backup} --no-settings"), 0, &[]);
+    assert_eq!(target.trace_sizes().await.unwrap().values().sum::<usize>(), 200);
+}
+
 /// Sends one span after another to the window of `start` until one is rejected. Returns the number of acknowledged ones.
 async fn send_until_rejected(front: &Front, trace: u128, start: u64) -> usize {
     let deadline = Instant::now() + 5 * PATIENCE;

@@ -8,6 +8,7 @@ use http::StatusCode;
 use oteld_api::admin::ErrorBody;
 use oteld_api::admin::backup::SEGMENT_TYPE;
 use oteld_columnar::model::Shard;
+use oteld_query::QueryError;
 use oteld_store::segment::{CopyError, SegmentError};
 use thiserror::Error;
 
@@ -72,6 +73,8 @@ pub(super) enum RestoreError {
     Segment(#[from] SegmentError),
     #[error(transparent)]
     Extract(#[from] CopyError),
+    #[error("cannot look up the traces that tail sampling has retained: {0}")]
+    Lookup(#[from] QueryError),
     #[error(transparent)]
     Write(#[from] WriteError),
 }

@@ -5,6 +5,7 @@
 //! are (`docs/design/cluster.md`). Other rows go through the normal write path.
 
 mod error;
+mod sampled;
 mod selection;
 mod spool;
 mod upload;
@@ -39,6 +40,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster_view::ClusterView;
 use crate::peers::connections::Peers;
+use crate::read::leaf_client::ReadState;
 use crate::write::deleted::{Coverage, remove_deleted};
 use crate::write::request::{Ingest, Restored, WriteError, WriteRequest};
 use error::{Refusal, RestoreError};
@@ -60,6 +62,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Restore {
     pub env: Env,
     pub ingest: Arc<dyn Ingest>,
+    /// Its queries must fail if the result is partial.
+    pub read: ReadState,
     pub view: ClusterView,
     pub peers: Peers,
     /// The replicas that recently missed an upload, each with the time of the miss.
@@ -139,6 +143,7 @@ impl Restore {
                     so_far.rows += page.rows;
                     so_far.expired += page.expired;
                     so_far.deleted += page.deleted;
+                    so_far.sampled_out += page.sampled_out;
                     so_far.unreadable += page.unreadable;
                 }
                 Ok(None) => match self.confirm_open(&unsampled, &file.segment).await {
@@ -262,8 +267,14 @@ impl Restore {
         let floor = self.ingest.floor(&tenant, rows.signal());
         retain_times(&mut rows, &(floor..u64::MAX));
         let expired = selected - rows.len() as u64;
+        let mut is_retained = None;
+        if let Rows::Traces(spans) = &rows
+            && tenant == source.sampled()
+        {
+            is_retained = self.select_retained(&source, spans).await?;
+        }
         let restored = Some(Restored { split: selection.split(&tenant), shard });
-        let request = WriteRequest {
+        let mut request = WriteRequest {
             tenant,
             id,
             digest,
@@ -272,12 +283,15 @@ impl Restore {
             restored,
             rows: rows.into(),
         };
+        let sampled_out = is_retained.iter().flatten().filter(|is_retained| !**is_retained).count() as u64;
+        is_retained.iter().for_each(|is_retained| request.retain(is_retained));
         let (request, deleted) =
             remove_deleted(&self.env.tasks, &*self.ingest, request, selection.written.clone()).await?;
         let counts = RestoreProgress {
             rows: request.rows.len() as u64,
             expired: expired + deleted.as_ref().map_or(0, |deleted| deleted.by_rules),
             deleted: deleted.map_or(0, |deleted| deleted.by_requests),
+            sampled_out,
             ..Default::default()
         };
         let deadline = Instant::now() + RETRY_TIMEOUT;

@@ -301,6 +301,10 @@ pub struct RestoreProgress {
     /// Number of rows skipped because a deletion request selects them.
     #[serde(default)]
     pub deleted: u64,
+    /// Number of spans skipped because tail sampling has passed their window, and nothing showed that it retains their trace.
+    /// Another file may show that, so send this file once more after all others.
+    #[serde(default)]
+    pub sampled_out: u64,
     /// Number of rows in corrupt pages.
     pub unreadable: u64,
     pub done: bool,

@@ -47,6 +47,8 @@ pub(super) struct Totals {
     pub(super) expired: u64,
     /// The rows skipped because a deletion request selects them.
     pub(super) deleted: u64,
+    /// The spans skipped because tail sampling drops their traces.
+    pub(super) sampled_out: u64,
 }
 
 impl Totals {
@@ -57,7 +59,7 @@ impl Totals {
     /// Explains why no rows were written, if there was no other problem.
     pub(super) fn reason_if_empty(&self) -> Option<String> {
         let reason = "no rows match: the source is empty, or the selection excludes all of it";
-        (self.sum() + self.deleted == 0).then(|| reason.to_owned())
+        (self.sum() + self.deleted + self.sampled_out == 0).then(|| reason.to_owned())
     }
 }
 
@@ -74,6 +76,9 @@ impl fmt::Display for Totals {
         )?;
         if self.deleted > 0 {
             write!(f, "; skipped {} deleted rows", self.deleted)?;
+        }
+        if self.sampled_out > 0 {
+            write!(f, "; skipped {} spans that tail sampling drops", self.sampled_out)?;
         }
         match self.expired {
             0 => Ok(()),
@@ -110,18 +115,21 @@ pub(super) async fn upload_all(
     uploads: &[Upload],
     problems: &mut Problems,
 ) -> anyhow::Result<Totals> {
-    let bar = byte_progress(uploads.iter().map(|upload| upload.bytes).sum());
+    let mut outcomes = send_all(client, source, Vec::from_iter(uploads)).await?;
+    // A trace whose spans were skipped may have been retained since, on account of its spans in another page or file.
+    let partial =
+        outcomes.extract_if(.., |(_, of)| matches!(of, Outcome::Restored(of) if of.sampled_out > 0));
+    let partial = Vec::from_iter(partial.map(|(upload, _)| upload));
+    outcomes.extend(send_all(client, source, partial).await?);
+
     let mut totals = Totals::default();
     // The contents of the files with expired rows, and the number of these rows, by signal.
     let mut skipped = BTreeMap::<String, (BTreeSet<&String>, u64)>::new();
-    let sent = uploads
-        .iter()
-        .map(|upload| send(client, source, upload, &bar).map_ok(move |outcome| (upload, outcome)));
-    let mut sent = stream::iter(sent).buffer_unordered(FILES_MAX);
-    while let Some((Upload { name, bytes, content, .. }, outcome)) = sent.try_next().await? {
-        bar.inc(*bytes);
+    for (Upload { name, content, .. }, outcome) in outcomes {
         match outcome {
-            Outcome::Restored(RestoreProgress { signal, rows, expired, deleted, unreadable, .. }) => {
+            Outcome::Restored(progress) => {
+                let RestoreProgress { signal, rows, expired, deleted, sampled_out, unreadable, .. } =
+                    progress;
                 if expired > 0 {
                     let (contents, sum) = skipped.entry(signal.clone()).or_default();
                     contents.insert(content);
@@ -130,6 +138,7 @@ pub(super) async fn upload_all(
                 *totals.rows.entry(signal).or_default() += rows;
                 totals.expired += expired;
                 totals.deleted += deleted;
+                totals.sampled_out += sampled_out;
                 if unreadable > 0 {
                     problems
                         .push(format!("{content}: {unreadable} rows are lost in corrupt pages of {name}"));
@@ -138,7 +147,6 @@ pub(super) async fn upload_all(
             Outcome::Skipped { cause } => problems.push(format!("{content}: skipped {name}: {cause}")),
         }
     }
-    bar.finish_and_clear();
     for (signal, (contents, rows)) in skipped {
         let ends =
             BTreeSet::from_iter(contents.first().into_iter().chain(contents.last()).map(|end| end.as_str()));
@@ -157,6 +165,21 @@ enum Outcome {
     Skipped {
         cause: String,
     },
+}
+
+async fn send_all<'a>(
+    client: &Client,
+    source: &Target,
+    uploads: Vec<&'a Upload>,
+) -> anyhow::Result<Vec<(&'a Upload, Outcome)>> {
+    let bar = byte_progress(uploads.iter().map(|upload| upload.bytes).sum());
+    let sent = uploads
+        .into_iter()
+        .map(|upload| send(client, source, upload, &bar).map_ok(move |outcome| (upload, outcome)));
+    let sent = stream::iter(sent).buffer_unordered(FILES_MAX);
+    let outcomes = sent.inspect_ok(|(upload, _)| bar.inc(upload.bytes)).try_collect().await?;
+    bar.finish_and_clear();
+    Ok(outcomes)
 }
 
 /// Uploads one file with retries, which are idempotent.
