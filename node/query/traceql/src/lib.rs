@@ -32,7 +32,7 @@ mod span_scan;
 mod summary;
 pub mod trace;
 mod trace_range;
-mod later_spans;
+mod distant_spans;
 pub mod tree;
 mod whole_traces;
 
@@ -52,8 +52,8 @@ mod tests;
 pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use confidence::Bounds;
+pub use distant_spans::LOOKUP_TRACES_MAX;
 pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
-pub use later_spans::LOOKUP_TRACES_MAX;
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
 pub use parser::{parse, parse_metrics, parse_unfinished};

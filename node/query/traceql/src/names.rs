@@ -29,6 +29,7 @@ use super::filter::Filter;
 use super::item::Item;
 use super::projection::SpanProjection;
 use super::stream_fields;
+use super::trace_range::TraceRange;
 use super::whole_traces::TraceReader;
 
 /// Maximum number of spans that a storage node scans to list names.
@@ -372,8 +373,12 @@ impl Names<'_> {
         projection: SpanProjection,
         collect: impl Fn(&mut Self, Subject<'_>),
     ) -> Result<(), QueryError> {
-        let mut reader =
-            TraceReader::new(self.context, self.scope.time_unix_nano.clone(), filter, projection);
+        let mut reader = TraceReader::new(
+            self.context,
+            TraceRange::new(self.scope.time_unix_nano.clone()),
+            filter,
+            projection,
+        );
         reader.scan_selected(|facts, selected| {
             selected.iter().for_each(|index| collect(self, Subject::of_trace(facts, *index)));
             self.check_limits()

@@ -17,6 +17,7 @@ use super::fields::{Parts, Subject};
 use super::filter::Filter;
 use super::pipeline::{SpanSelection, any_value};
 use super::trace::{TraceFacts, duration_nanos};
+use super::trace_range::TraceRange;
 use super::whole_traces::TraceReader;
 
 /// Upper bound on the spans listed per spanset in a trace summary, regardless of the request.
@@ -166,11 +167,13 @@ pub fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<Search
         reply: SearchReply::default(),
         memory,
     };
-    let mut reader =
-        TraceReader::new(context, request.time_unix_nano.clone(), filter, filter.projection.clone());
-    reader.duration_nanos = request.trace_duration_nanos.0..=request.trace_duration_nanos.1;
+    let duration_nanos = request.trace_duration_nanos.0..=request.trace_duration_nanos.1;
+    let is_speculative = filter.needs_whole() || duration_nanos != (0..=u64::MAX);
+    let time = request.time_unix_nano.clone();
+    let range = if is_speculative { TraceRange::new(time) } else { TraceRange::of_single_spans(time) };
+    let mut reader = TraceReader::new(context, range, filter, filter.projection.clone());
+    reader.duration_nanos = duration_nanos;
 
-    let is_speculative = filter.needs_whole() || reader.duration_nanos != (0..=u64::MAX);
     let count = if is_speculative { request.limit * CANDIDATES_PER_RESULT } else { request.limit };
     let ranks = candidates::newest(context, &context.scope(&request.time_unix_nano), filter, count)?;
     if !is_speculative || ranks.len() <= SPECULATIVE_CANDIDATES_MAX {

@@ -15,6 +15,7 @@ use super::fields::Subject;
 use super::filter::Filter;
 use super::projection::SpanProjection;
 use super::trace::TraceFacts;
+use super::trace_range::TraceRange;
 use super::whole_traces::TraceReader;
 
 /// Some of the selected spans.
@@ -57,15 +58,17 @@ pub(super) fn scan(
     if needs == Needs::WholeTraces || filter.needs_whole() {
         // Every partition of a scan by start would read all traces.
         assert!(needs != Needs::StartingSpans, "the filter needs whole traces");
-        TraceReader::new(context, time, filter, projection).scan_selected(|facts, selected| {
-            inspected.traces += 1;
-            inspected.spans += facts.spans.len() as u64;
-            match visit(Spans::Trace(facts, selected)) {
-                Ok(flow) => Ok(flow),
-                Err(BatchError::Scan(error)) => Err(error.into()),
-                Err(BatchError::Query(error)) => Err(error),
-            }
-        })?;
+        TraceReader::new(context, TraceRange::new(time), filter, projection).scan_selected(
+            |facts, selected| {
+                inspected.traces += 1;
+                inspected.spans += facts.spans.len() as u64;
+                match visit(Spans::Trace(facts, selected)) {
+                    Ok(flow) => Ok(flow),
+                    Err(BatchError::Scan(error)) => Err(error.into()),
+                    Err(BatchError::Query(error)) => Err(error),
+                }
+            },
+        )?;
         return Ok(inspected);
     }
     let scope = &context.scope(&time);

@@ -1,8 +1,8 @@
 //! Decides which spans beyond its time range a query on whole traces must read (`docs/design/query-semantics.md`).
 //!
-//! A query reads a margin around its range, which completes most traces. An earlier part of a trace shows in a missing parent.
-//! No span reveals that a child will start after its end, as the consumer of a queue does, so [later spans](super::later_spans)
-//! are looked up.
+//! A query reads a margin around its range, which completes most traces. No span reveals that a child will start after its
+//! end, as the consumer of a queue does, or that an earlier part has another root, so [distant spans](super::distant_spans) are
+//! looked up.
 
 use std::ops::Range;
 
@@ -24,15 +24,25 @@ pub(super) struct TraceRange {
     pub(super) queried: Range<u64>,
     /// The range in which their other spans are read.
     pub(super) with_margin: Range<u64>,
+    /// The range in which each candidate is looked up.
+    pub(super) searched: Range<u64>,
 }
 
 impl TraceRange {
     pub(super) fn new(queried: Range<u64>) -> Self {
-        TraceRange { with_margin: widen(&queried, MARGIN_NANOS), queried }
+        TraceRange { with_margin: widen(&queried, MARGIN_NANOS), queried, searched: ALL_TIME }
     }
 
-    pub(super) fn after_margin(&self) -> Range<u64> {
-        self.with_margin.end..ALL_TIME.end
+    /// Returns the range of a search that single spans decide. It looks before the margin only for missing parents, so that its
+    /// cost does not grow with the retention.
+    pub(super) fn of_single_spans(queried: Range<u64>) -> Self {
+        let range = TraceRange::new(queried);
+        TraceRange { searched: range.with_margin.start..ALL_TIME.end, ..range }
+    }
+
+    /// Returns the searched times before and after the margin.
+    pub(super) fn beyond_margin(&self) -> [Range<u64>; 2] {
+        [self.searched.start..self.with_margin.start, self.with_margin.end..self.searched.end]
     }
 
     fn times(&self) -> Times {

@@ -14,8 +14,8 @@ use oteld_query_foundation::{LeafContext, QueryError};
 
 use super::candidates;
 use super::columns::{per_row, retain_traces_with, trace_rows, trace_times};
+use super::distant_spans::DistantSpans;
 use super::filter::Filter;
-use super::later_spans::LaterSpans;
 use super::projection::SpanProjection;
 use super::trace::TraceFacts;
 use super::trace_range::{ALL_TIME, TraceRange};
@@ -49,7 +49,7 @@ pub(super) struct TraceReader<'a> {
     projection: SpanProjection,
     /// Traces of other durations are skipped.
     pub(super) duration_nanos: RangeInclusive<u64>,
-    later: LaterSpans<'a>,
+    distant: DistantSpans<'a>,
     /// The traces that await their second fetch.
     incomplete: BTreeMap<[u8; 16], Vec<Fragment>>,
     /// The visitor's latest response.
@@ -59,14 +59,13 @@ pub(super) struct TraceReader<'a> {
 impl<'a> TraceReader<'a> {
     pub(super) fn new(
         context: &'a LeafContext<'a>,
-        time: Range<u64>,
+        range: TraceRange,
         filter: &'a Filter,
         projection: SpanProjection,
     ) -> Self {
-        let range = TraceRange::new(time);
         TraceReader {
             context,
-            later: LaterSpans::new(context, range.clone(), filter),
+            distant: DistantSpans::new(context, range.clone(), filter),
             range,
             filter,
             projection,
@@ -103,14 +102,14 @@ impl<'a> TraceReader<'a> {
             self.retain_candidates(&mut batch, &candidates)?;
             let mut trace_ids = batch.trace_ids()?;
             trace_ids.dedup();
-            self.later.look_up(&trace_ids)?;
+            self.distant.look_up(&trace_ids)?;
             self.prefilter(&mut batch, &trace_ids)?;
             let _timer = profile.time(Phase::Materialize);
             profile.add(Counter::RowsMaterialized, batch.len() as u64);
             let spans = self.projection.read(&batch)?;
             spans
                 .chunk_by(|a, b| a.span.trace_id == b.span.trace_id)
-                .try_for_each(|spans| self.accept(spans, self.later.has(&spans[0].span.trace_id), visit))?;
+                .try_for_each(|spans| self.accept(spans, self.distant.has(&spans[0].span.trace_id), visit))?;
             Ok(self.flow)
         })?;
         self.refetch(visit)
@@ -140,7 +139,7 @@ impl<'a> TraceReader<'a> {
         ids: &BTreeSet<[u8; 16]>,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let time = self.range.with_margin.start..ALL_TIME.end;
+        let time = self.range.searched.clone();
         let projection = self.projection.clone();
         by_id(self.context, &time, ids, &projection, &mut |spans| self.accept(&spans, false, visit))?;
         self.refetch(visit)
@@ -189,7 +188,7 @@ impl<'a> TraceReader<'a> {
             let parent_ids = batch.parent_ids()?;
             for (trace, rows) in traces.iter().enumerate() {
                 keep[trace] = keep[trace]
-                    || self.later.has(&trace_ids[trace])
+                    || self.distant.has(&trace_ids[trace])
                     || self.range.may_begin_earlier(
                         extents[trace].start,
                         &mut span_ids[rows.clone()],
@@ -201,11 +200,11 @@ impl<'a> TraceReader<'a> {
         Ok(())
     }
 
-    /// Handles the spans of one trace from the start of the margin on. `lacks_later` says whether they end too early.
+    /// Handles the spans of one trace, at least those of the margin. `lacks_distant` says whether it is known to have others.
     fn accept(
         &mut self,
         spans: &[SpanRow],
-        lacks_later: bool,
+        lacks_distant: bool,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
         let is_candidate = |row: &&SpanRow| self.range.has(row) && self.filter.is_candidate(row);
@@ -218,7 +217,8 @@ impl<'a> TraceReader<'a> {
             starts: facts.start_unix_nano..=spans[spans.len() - 1].span.start_time_unix_nano,
             latest,
         };
-        if !lacks_later && !self.range.may_begin_earlier(facts.start_unix_nano, &mut span_ids, &parent_ids) {
+        if !lacks_distant && !self.range.may_begin_earlier(facts.start_unix_nano, &mut span_ids, &parent_ids)
+        {
             return self.deliver(&facts, &fragment, visit);
         }
         self.incomplete.entry(spans[0].span.trace_id).or_default().push(fragment);

@@ -301,6 +301,32 @@ async fn a_missing_parent_is_found_at_any_distance() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn whole_trace_queries_see_earlier_parts_with_their_own_root() {
+    for seed in 0..3 {
+        let random = &Random::from_seed(seed);
+        let streams = Vec::from_iter((0..6).map(|_| stream(random, &["k"])));
+        let mut traces = Vec::from_iter((0..200).map(|_| random_trace(random, &streams)));
+        for row in traces.iter_mut().flatten().filter(|_| random.in_range(0..3) == 0) {
+            row.span.parent_span_id = [0; 8];
+        }
+        let store = &TestStore::empty().await;
+        append(store, random, traces.concat()).await;
+        if seed > 0 {
+            store.store.flush().await.unwrap();
+        }
+        let model = Model { store, traces: &traces };
+        for case in &CASES[1..] {
+            let first = random_time(random);
+            let time = &(first..first + 3 * HOUR);
+            model.check_search(case, time, pick(random, &[5, 200]));
+            model.check_count(case, time);
+            model.check_tag_values(case, time);
+            model.check_semi_join(case, time);
+        }
+    }
+}
+
 const WINDOW_TRACES: u64 = 3000;
 
 /// Appends short traces throughout the window that begins at `first`.
@@ -338,13 +364,19 @@ async fn other_traces_outside_the_range_are_not_read() {
     store.store.flush().await.unwrap();
     assert_eq!(work(store, reads), alone);
 
-    // Earlier segments are not even tested.
-    let segments = work(store, [Counter::Segments]);
+    // A search for single spans does not even test the earlier segments.
+    let tested_segments = || {
+        let budget = ScanBudget::unlimited();
+        let request = search_request(r#"{ name = "a" }"#, &(START + 1..START + 2 * HOUR), 20);
+        let _: Vec<_> = store.on_leaves(&budget, |context| search::leaf(context, &request).unwrap());
+        budget.profile().count(Counter::Segments)
+    };
+    let segments = tested_segments();
     fill_window(store, random, START - 4 * HOUR).await;
     store.store.flush().await.unwrap();
-    assert_eq!(work(store, [Counter::Segments]), segments);
+    assert_eq!(tested_segments(), segments);
 
-    // The filters of later ones rule out the traces of the range.
+    // The filters of the other segments rule out the traces of the range.
     for window in 2..8 {
         fill_window(store, random, START + window * 2 * HOUR).await;
     }

@@ -1,7 +1,6 @@
-//! Finds the traces that have spans after the margin of a query, however long they pause.
+//! Finds the traces that have spans beyond the margin of a query, however long they pause.
 //!
-//! The local trace filters of the later segments rule out nearly all traces, so few pages are read. A query on recent data has
-//! no later spans to test.
+//! The local trace filters of the other segments rule out nearly all traces, so few pages are read.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,7 +21,7 @@ const SURVEY_TRACES_MAX: usize = 1 << 17;
 /// Memory per trace id in a set, in bytes.
 const TRACE_BYTES: usize = 48;
 
-/// What a query knows about the spans after its margin.
+/// What a query knows about the spans beyond its margin.
 enum Knowledge {
     Nothing,
     /// So many traces were looked up one batch at a time, which suits a search that ends early.
@@ -31,25 +30,28 @@ enum Knowledge {
     Complete,
 }
 
-/// Tells which candidates of a query continue after its margin.
-pub(super) struct LaterSpans<'a> {
+/// Tells which candidates of a query continue beyond its margin.
+pub(super) struct DistantSpans<'a> {
     context: &'a LeafContext<'a>,
     range: TraceRange,
     filter: &'a Filter,
     knowledge: Knowledge,
+    /// The ranges beyond the margin that may have spans, once the first candidates are looked up.
+    times: Vec<Range<u64>>,
     /// The traces that were found to continue.
     traces: HashSet<[u8; 16]>,
     memory: MemoryReservation<'a>,
 }
 
-impl<'a> LaterSpans<'a> {
+impl<'a> DistantSpans<'a> {
     pub(super) fn new(context: &'a LeafContext<'a>, range: TraceRange, filter: &'a Filter) -> Self {
         let memory = context.budget.reservation();
-        LaterSpans {
+        DistantSpans {
             context,
             range,
             filter,
             knowledge: Knowledge::Nothing,
+            times: Vec::new(),
             traces: HashSet::default(),
             memory,
         }
@@ -63,7 +65,12 @@ impl<'a> LaterSpans<'a> {
     /// Looks up some candidates, unless that has been done.
     pub(super) fn look_up(&mut self, trace_ids: &[[u8; 16]]) -> Result<(), QueryError> {
         if matches!(self.knowledge, Knowledge::Nothing) {
-            self.knowledge = if self.exist()? { Knowledge::Batches(0) } else { Knowledge::Complete };
+            for time in self.range.beyond_margin() {
+                if !time.is_empty() && self.exist(&time)? {
+                    self.times.push(time);
+                }
+            }
+            self.knowledge = if self.times.is_empty() { Knowledge::Complete } else { Knowledge::Batches(0) };
         }
         let Knowledge::Batches(earlier) = self.knowledge else { return Ok(()) };
         if earlier >= LOOKUP_TRACES_MAX {
@@ -74,13 +81,11 @@ impl<'a> LaterSpans<'a> {
         self.find(&mut trace_ids.to_vec())
     }
 
-    /// Returns whether there may be any later spans. Reads no segment.
-    fn exist(&self) -> Result<bool, QueryError> {
-        let time = self.range.after_margin();
-        let mut exist =
-            self.context.scan.segment_counts(Signal::Traces, &self.context.scope(&time)) != (0, 0);
-        if !exist && !time.is_empty() {
-            scan_ids(self.context, &time, &Predicate::True, &mut |_| {
+    /// Returns whether there may be any spans in a time range. Reads no segment.
+    fn exist(&self, time: &Range<u64>) -> Result<bool, QueryError> {
+        let mut exist = self.context.scan.segment_counts(Signal::Traces, &self.context.scope(time)) != (0, 0);
+        if !exist {
+            scan_ids(self.context, time, &Predicate::True, &mut |_| {
                 exist = true;
                 Ok(Flow::Stop)
             })?;
@@ -90,7 +95,7 @@ impl<'a> LaterSpans<'a> {
 
     /// Looks up all candidates in the queried range.
     fn survey(&mut self) -> Result<(), QueryError> {
-        let LaterSpans { context, filter, .. } = *self;
+        let DistantSpans { context, filter, .. } = *self;
         let scope = context.scope(&self.range.queried);
         let predicate = filter.root.predicate();
         let request = ScanRequest {
@@ -119,11 +124,13 @@ impl<'a> LaterSpans<'a> {
         for chunk in trace_ids.chunks(LOOKUP_TRACES_MAX) {
             let wanted = BTreeSet::from_iter(chunk.iter().copied());
             let predicate = Predicate::TraceIds(wanted.clone());
-            scan_ids(self.context, &self.range.after_margin(), &predicate, &mut |found| {
-                self.traces.extend(found.into_iter().filter(|id| wanted.contains(id)));
-                self.memory.resize(self.traces.len() * TRACE_BYTES)?;
-                Ok(Flow::Continue)
-            })?;
+            for time in &self.times {
+                scan_ids(self.context, time, &predicate, &mut |found| {
+                    self.traces.extend(found.into_iter().filter(|id| wanted.contains(id)));
+                    self.memory.resize(self.traces.len() * TRACE_BYTES)?;
+                    Ok(Flow::Continue)
+                })?;
+            }
         }
         trace_ids.clear();
         Ok(())
