@@ -223,13 +223,16 @@ fn write_segment(
     let batch_bytes = groups.values().flatten().map(MemPart::byte_count).sum();
     let is_final = engine.is_final_flush(signal, batch_bytes);
     let mut output = Output { engine, path: &path, signal, window, floors, is_final, writer: None };
-    match signal {
+    let has_dropped_points = match signal {
         Signal::Metrics => output.write_points(groups, heads)?,
-        Signal::Logs | Signal::Traces => output.write_rows(groups)?,
-    }
+        Signal::Logs | Signal::Traces => output.write_rows(groups).map(|()| false)?,
+    };
     let adopt = |writer: SegmentWriter| {
         let info = writer.finish(&ids_of(groups)).map_err(|error| write_error(&error))?;
-        engine.adopt(SegmentMeta::new(id, 0, info, engine.env.clock.now_unix_nanos()), &path)
+        let now = engine.env.clock.now_unix_nanos();
+        // A rollup may have been built from the memtable, before a point was sent again with another value.
+        let deduplicated_unix_nano = if has_dropped_points { now } else { 0 };
+        engine.adopt(SegmentMeta { deduplicated_unix_nano, ..SegmentMeta::new(id, 0, info, now) }, &path)
     };
     let segment = output.writer.map(adopt).transpose()?;
     unfinished.finish();
@@ -280,8 +283,8 @@ impl Output<'_> {
         Ok(())
     }
 
-    /// Merges the heads of the buckets to which `groups` belong.
-    fn write_points(&mut self, groups: &Groups, buckets: &[PinnedBucket]) -> Result<(), StoreError> {
+    /// Merges the heads of the buckets to which `groups` belong. Returns whether that has dropped any point.
+    fn write_points(&mut self, groups: &Groups, buckets: &[PinnedBucket]) -> Result<bool, StoreError> {
         let Output { engine, window, floors, .. } = *self;
         let mut merge = SeriesMerge::default();
         for ((shard, tenant), parts) in groups {
@@ -307,6 +310,6 @@ impl Output<'_> {
                 },
             )?;
         }
-        Ok(())
+        Ok(merge.has_dropped_points)
     }
 }

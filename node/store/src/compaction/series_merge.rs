@@ -82,6 +82,8 @@ pub(crate) struct SeriesMerge {
     remappings: Vec<Remapping>,
     /// The points of the current series id, with one run per variant.
     current: SeriesChunk,
+    /// Whether the output lacks a point of the inputs.
+    pub has_dropped_points: bool,
 }
 
 impl SeriesMerge {
@@ -122,7 +124,9 @@ impl SeriesMerge {
     fn normalize(&mut self, floor_unix_nano: u64) {
         if !self.current.ends.is_empty() {
             let kind = self.builder.dictionary().metric_of(self.current.series.get(0)).kind;
+            let points = self.current.points.len();
             self.current = normalize(std::mem::take(&mut self.current), kind, floor_unix_nano);
+            self.has_dropped_points |= self.current.points.len() < points;
         }
     }
 

@@ -168,7 +168,7 @@ pub(crate) struct SegmentMeta {
     pub summary: SegmentSummary,
     /// When the newest rows of this segment were added to the store. Compaction preserves the value.
     pub added_unix_nano: u64,
-    /// The `added_unix_nano` of the last merge of metrics that produced fewer rows than it read; 0 if there was none.
+    /// The `added_unix_nano` of the last flush or merge of metrics that produced fewer rows than it read; 0 if there was none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deduplicated_unix_nano: u64,
     /// Whether this segment or one of its compaction inputs was installed next to other rows of its shards, so that other

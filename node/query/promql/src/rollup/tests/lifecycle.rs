@@ -163,6 +163,17 @@ async fn resent_values_reach_the_rollups_whenever_they_are_merged() {
         for _ in 0..8 {
             let points = written.iter().map(|(ms, value)| point(START_MS + ms, 0, PointValue::Int(*value)));
             cluster.write(&Tenant::default(), rows(MetricKind::Gauge, points)).await;
+            if random.in_range(0..2) == 0 {
+                // The point is built from the memtable, and then replaced in the same one.
+                let ms = random.in_range(0..24) as i64 * HOUR_MS + 1;
+                let value = model.entry(ms).or_insert(0);
+                let sample =
+                    |value| rows(MetricKind::Gauge, [point(START_MS + ms, 0, PointValue::Int(value))]);
+                cluster.write(&Tenant::default(), sample(*value)).await;
+                cluster.build(0).await;
+                *value += 5;
+                cluster.write(&Tenant::default(), sample(*value)).await;
+            }
             cluster.store.store.flush().await.unwrap();
             if random.in_range(0..4) > 0 {
                 cluster.store.store.compact().await.unwrap();
