@@ -100,8 +100,13 @@ impl Engine {
         let is_new = newest > erased && last_flush.is_none_or(|(flushed, _)| flushed < newest);
         if is_new || has_late_rows && last_flush.is_none_or(|(_, at)| at.elapsed() >= FLUSH_INTERVAL) {
             let started = Instant::now();
+            let was_expecting = self.state.lock().expects_deleted_rows;
             self.flush().await?;
-            self.state.lock().are_late_rows_flushed = has_late_rows && !is_new;
+            {
+                let mut state = self.state.lock();
+                state.are_late_rows_flushed =
+                    has_late_rows && !is_new && !was_expecting && !state.expects_deleted_rows;
+            }
             self.wake_compaction.notify_one();
             *last_flush = Some((newest, started));
         }

@@ -459,6 +459,15 @@ impl Store {
         self.engine().state.lock().tombstones.version.revision
     }
 
+    /// Tells the store whether writes from before a deletion may still arrive. Until a flush after that time, any row of a
+    /// memtable in the range of a deletion keeps it pending.
+    pub fn expect_deleted_rows(&self, is_expected: bool) {
+        let engine = self.engine();
+        let mut state = engine.state.lock();
+        state.expects_deleted_rows = is_expected;
+        state.are_late_rows_flushed &= !is_expected;
+    }
+
     /// Reports where deleted rows may remain. Takes time in proportion to the number of segments.
     pub fn erasure_status(&self) -> ErasureStatus {
         self.engine().erasure_status()

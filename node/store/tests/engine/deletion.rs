@@ -273,19 +273,22 @@ async fn erasure_waits_for_the_segments_of_an_abandoned_catch_up() {
 }
 
 #[tokio::test]
-async fn other_late_rows_do_not_keep_a_request_pending() {
+async fn late_rows_keep_a_request_pending_only_while_deleted_ones_are_expected() {
     let mut world = World::new(7250);
     let store = world.open().await;
     let mut tombstones = Tombstones::default();
     add(&mut tombstones, "default", Signal::Logs, u64::MAX - 58, ALL_TIME);
     delete(&mut world, &store, &tombstones).await;
-    for _ in 0..6 {
-        store.erase().await.unwrap();
-        store.compact().await.unwrap();
-        let request = Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS);
-        world.append(&store, &Request { tenant: Tenant::default(), ..request }).await;
+    for is_expected in [false, true, false] {
+        store.expect_deleted_rows(is_expected);
+        for _ in 0..6 {
+            store.erase().await.unwrap();
+            store.compact().await.unwrap();
+            let request = Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS);
+            world.append(&store, &Request { tenant: Tenant::default(), ..request }).await;
+        }
+        assert_eq!(store.erasure_status().remnants.len(), usize::from(is_expected));
     }
-    assert_eq!(store.erasure_status().remnants, [].into());
 }
 
 #[tokio::test]
