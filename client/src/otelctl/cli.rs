@@ -118,7 +118,7 @@ Examples:
     /// Check, load, list or delete alerting and recording rules.
     #[command(subcommand)]
     Rules(RulesCommand),
-    /// Show, change or test where notifications of alerts are sent: webhooks, Slack and email.
+    /// Show, change or test where notifications of alerts are sent: chat, PagerDuty, email and webhooks.
     Destinations {
         #[command(subcommand)]
         command: Option<DestinationsCommand>,

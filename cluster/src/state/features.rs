@@ -53,6 +53,8 @@ pub enum Feature {
     /// Enables the corrections of the series of rules, which the previous release would take for HA replicas, and the built-in
     /// alerts, whose group it would not evaluate.
     AlertGuarantee,
+    /// Enables the destinations of PagerDuty and Teams, and body templates. The previous release would not notify them.
+    RecentChannels,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -70,7 +72,8 @@ impl Feature {
             | Feature::ContentIdentity
             | Feature::EntityRefs
             | Feature::RuleFileVersions
-            | Feature::AlertGuarantee => 3,
+            | Feature::AlertGuarantee
+            | Feature::RecentChannels => 3,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }
@@ -80,6 +83,17 @@ impl ClusterState {
     /// Returns whether nodes may use `feature`. The level only rises, so a stale copy of the metadata is safe to ask.
     pub fn supports(&self, feature: Feature) -> bool {
         self.feature_level >= feature.level()
+    }
+
+    /// Like [`Self::supports`], for a change that needs `feature`.
+    ///
+    /// # Errors
+    /// If the feature is not enabled.
+    pub fn require(&self, feature: Feature) -> Result<(), Rejected> {
+        if self.supports(feature) {
+            return Ok(());
+        }
+        Err(Rejected::FeatureDisabled { required: feature.level(), level: self.feature_level })
     }
 
     /// Checks that this binary may read and write rows in the cluster. Until then, it runs only Raft and the admin API.
@@ -126,10 +140,7 @@ impl ClusterState {
             Command::SetTestMarker => Feature::TestMarker,
             _ => return Ok(()),
         };
-        if self.supports(feature) {
-            return Ok(());
-        }
-        Err(Rejected::FeatureDisabled { required: feature.level(), level: self.feature_level })
+        self.require(feature)
     }
 
     /// Returns the highest feature level that every registered node supports.

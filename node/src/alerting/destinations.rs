@@ -7,7 +7,7 @@ use axum::{Extension, Json};
 use http::StatusCode;
 use oteld_api::admin::{ChangeResponse, ErrorBody};
 use oteld_api::notifications::{DestinationStatus, Destinations, SaveDestination};
-use oteld_cluster::state::{AlertingKey, AlertingKind, ClusterState};
+use oteld_cluster::state::{AlertingKey, AlertingKind, ClusterState, Feature};
 use oteld_rules::notification::{Destination, Route};
 use reqwest::Url;
 
@@ -46,15 +46,15 @@ async fn statuses(alerting: &Alerting, tenant: &str) -> Destinations {
     let ruler = &alerting.ruler;
     let ledger = ruler.ledger(tenant);
     let status = |(name, route): (&String, &Route)| {
-        let Destination { id, channel, options, .. } = &route.destination;
+        let Destination { channel, options, .. } = &route.destination;
         DestinationStatus {
             name: name.clone(),
             kind: kind_of(channel).to_owned(),
             target: Some(target_of(channel)),
             options: options.clone(),
-            last_delivery_at: ledger.delivered_at_ms(*id).map(timestamp),
-            error: ledger.failure(*id).map(str::to_owned),
-            undelivered: ledger.undelivered(route, &policy, ruler.now_ms()),
+            last_delivery_at: ledger.delivered_at_ms(route).map(timestamp),
+            error: ledger.failures(route),
+            undelivered: ledger.undelivered(route, &policy, ruler.now_ms()).len(),
         }
     };
     Destinations { destinations: policy.routes.iter().map(status).collect(), warnings: ledger.warnings() }
@@ -81,17 +81,24 @@ pub(super) async fn save(
             "the destination {name:?} already exists; choose another name"
         )));
     }
-    let channel = channel.or(previous.as_ref().map(|previous| previous.channel.clone()));
+    let channel = channel.or(previous.as_ref().map(|previous| previous.destination.channel.clone()));
     let channel = channel.ok_or_else(|| invalid("a new destination needs a `channel`"))?;
     alerting.ruler.transport().check(&channel).map_err(invalid)?;
+    if channel.is_recent() {
+        state.require(Feature::RecentChannels).map_err(|error| AdminError::Conflict(error.to_string()))?;
+    }
 
     // A repaired channel gets what it has missed, but a wider selection does not get the past.
-    let selects_same = |previous: &&Destination| {
-        previous.options.selector == options.selector
-            && previous.options.send_resolved == options.send_resolved
-    };
-    let since_ms = previous.as_ref().filter(selects_same).map_or(alerting.ruler.now_ms(), |of| of.since_ms);
-    let id = previous.map_or_else(|| alerting.ruler.random_id(), |previous| previous.id);
+    let ruler = &alerting.ruler;
+    let policy = alerting.catalog().await.policy(&key.tenant);
+    let since_ms = previous.as_ref().map_or(ruler.now_ms(), |route| {
+        let Destination { since_ms, options: before, .. } = &route.destination;
+        if before.selector == options.selector && before.send_resolved == options.send_resolved {
+            return *since_ms;
+        }
+        ruler.ledger(&key.tenant).owed_since_ms(route, &policy, ruler.now_ms())
+    });
+    let id = previous.map_or_else(|| ruler.random_id(), |previous| previous.destination.id);
     let route = Route::new(Destination { id, since_ms, channel, options }).map_err(invalid)?;
     alerting.replace(&state, key, Some(encode(&route.destination))).await?;
     alerting.gatherer.sync.spread().await?;
@@ -111,9 +118,9 @@ pub(super) async fn delete(State(alerting): State<Alerting>, names: Names) -> Re
 
 pub(super) async fn test(State(alerting): State<Alerting>, names: Names) -> Result<Response, AdminError> {
     let key = key_of(names)?;
-    let destination = stored(&*alerting.gatherer.latest_state().await?, &key)?;
-    let target = target_of(&destination.channel);
-    Ok(match alerting.ruler.send_test(&key.tenant, &key.name, &destination).await {
+    let route = stored(&*alerting.gatherer.latest_state().await?, &key)?;
+    let target = target_of(&route.destination.channel);
+    Ok(match alerting.ruler.send_test(&key.tenant, &key.name, &route).await {
         Ok(()) => {
             Json(ChangeResponse { message: format!("sent a test message to {target}") }).into_response()
         }
@@ -129,9 +136,9 @@ fn key_of(Path((tenant, name)): Names) -> Result<AlertingKey, AdminError> {
     Ok(AlertingKey { tenant: check_tenant(&tenant)?, kind: AlertingKind::Destination, name })
 }
 
-fn stored(state: &ClusterState, key: &AlertingKey) -> Result<Destination, AdminError> {
+fn stored(state: &ClusterState, key: &AlertingKey) -> Result<Route, AdminError> {
     let item = state.alerting_items.get(key).ok_or_else(|| not_found(key))?;
-    Ok(Route::decode(&item.0).map_err(invalid)?.destination)
+    Route::decode(&item.0).map_err(invalid)
 }
 
 fn not_found(AlertingKey { tenant, name, .. }: &AlertingKey) -> AdminError {

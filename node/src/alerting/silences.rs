@@ -45,8 +45,10 @@ pub(super) async fn create(
     let now_ms = alerting.ruler.now_ms();
     let silence = validated(request?.0, now_ms)?;
     let selector = AlertSelector::parse(&silence.selector).map_err(invalid)?;
-    if selector.is_empty() {
-        return Err(invalid(r#"a silence needs a selector; {alertname=~".+"} selects all alerts"#));
+    if selector.is_indiscriminate() {
+        return Err(invalid(
+            r#"a silence needs a selector that does not match a missing label; {alertname=~".+"} selects all alerts"#,
+        ));
     }
     let state = alerting.gatherer.latest_state().await?;
     for key in obsolete(&state, &tenant, now_ms) {

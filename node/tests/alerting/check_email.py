@@ -1,8 +1,9 @@
-"""Sends notifications to a real SMTP server, aiosmtpd, with each kind of encryption and during its outage.
+"""Sends notifications to a real SMTP server, aiosmtpd, with each kind of encryption, and while it fails.
 
     check_email.py DIRECTORY_OF_BINARIES
 """
 
+import asyncio
 import email
 import email.policy
 import logging
@@ -18,6 +19,8 @@ from aiosmtpd.smtp import AuthResult
 from oteld import Oteld, Queries, free_ports  # node/tests/clients
 
 PASSWORD = "the-password-of-the-mail-server"
+SLOW_SECONDS = 20
+SUBJECTS = ["[FIRING:1] Größe", "[RESOLVED] Größe"]
 # The name is not ASCII, and the summary has a line that would end the message if it were sent as it is.
 RULES = """groups:
 - name: mail
@@ -31,7 +34,7 @@ class Mailbox:
     """An SMTP server on a fixed port, which can stop and start again."""
 
     def __init__(self, port, **options):
-        self.port, self.options, self.messages = port, options, []
+        self.port, self.options, self.messages, self.is_full = port, options, [], True
 
     def start(self):
         self.controller = Controller(self, "127.0.0.1", self.port, authenticator=authenticate, **self.options)
@@ -40,15 +43,26 @@ class Mailbox:
     async def handle_RCPT(self, _server, _session, envelope, address, _options):
         if address.startswith("gone@"):
             return "550 5.1.1 No such user"
+        if address.startswith("full@") and self.is_full:
+            return "452 4.2.2 The mailbox is full"
         envelope.rcpt_tos.append(address)
         return "250 OK"
 
-    async def handle_DATA(self, _server, _session, envelope):
-        self.messages.append((envelope.rcpt_tos, email.message_from_bytes(envelope.content, policy=email.policy.default)))
+    async def handle_DATA(self, _server, session, envelope):
+        if session.host_name != "example.org":
+            return f"421 4.7.0 {session.host_name} is not a domain of yours"
+        (address,) = envelope.rcpt_tos
+        message = email.message_from_bytes(envelope.content, policy=email.policy.default)
+        self.messages.append((address, message))
+        if address.startswith("slow@") and "FIRING" in message["Subject"]:
+            await asyncio.sleep(SLOW_SECONDS)
         return "250 OK"
 
-    def subjects(self):
-        return [message["Subject"] for _, message in self.messages]
+    def messages_to(self, name):
+        return [message for address, message in self.messages if address == f"{name}@example.org"]
+
+    def subjects(self, name):
+        return [message["Subject"] for message in self.messages_to(name)]
 
 
 def authenticate(_server, _session, _envelope, _mechanism, credentials):
@@ -66,8 +80,8 @@ def check(binaries, work):
         assert result.returncode == status and PASSWORD not in output, output
         return output
 
-    def set_destination(name, mailbox, security, host="localhost", password=PASSWORD, first="a@example.org"):
-        otelctl("destinations", "set", name, "--email", f"Team <{first}>", "--email", "b@example.org",
+    def set_destination(name, mailbox, security, host="localhost", password=PASSWORD, others=("a",)):
+        otelctl("destinations", "set", name, *(f"--email=Team <{other}@example.org>" for other in others), "--email=b@example.org",
                 "--from", "oteld@example.org", "--smtp-host", host, "--smtp-port", mailbox.port, "--smtp-security", security,
                 "--smtp-username", "oteld", "--smtp-password", password, "--group-interval", "1s")
 
@@ -91,34 +105,43 @@ def check(binaries, work):
             mailbox.start()
             set_destination(security, mailbox, security)
             otelctl("destinations", "test", security)
-            assert mailbox.messages[0][0] == ["a@example.org", "b@example.org"], mailbox.messages
+            assert mailbox.subjects("a") == mailbox.subjects("b") == ["[FIRING:1] TestNotification"], mailbox.messages
+            assert mailbox.messages_to("b")[0]["To"] == "Team <a@example.org>, b@example.org", mailbox.messages
+            mailbox.messages.clear()
 
         for mailbox, security, options, expected in [
             (mailboxes["starttls"], "starttls", {"password": "not-the-password"}, "535"),
             (mailboxes["none"], "starttls", {}, "STARTTLS"),
+            (mailboxes["tls"], "tls", {"host": "127.0.0.1"}, "certificate"),
             (mailboxes["starttls"], "none", {}, "cannot send"),
         ]:
             set_destination("wrong", mailbox, security, **options)
             assert expected in (output := otelctl("destinations", "test", "wrong", status=1)), output
         otelctl("destinations", "delete", "wrong")
 
-        # The other recipient gets each message once.
-        set_destination("none", mailboxes["none"], "none", first="gone@example.org")
+        # No address waits for another, or gets a message twice because of it.
+        plain = mailboxes["none"]
+        set_destination("none", plain, "none", others=["gone", "full", "slow"])
         mailboxes["starttls"].controller.stop()
         (work / "mail.yaml").write_text(RULES, encoding="utf-8")
         otelctl("rules", "load", work / "mail.yaml")
         node.wait("the outage shows", lambda: "starttls: " in otelctl("destinations"))
         otelctl("rules", "delete", "mail.yaml")
-        node.wait("the alert resolves", lambda: len(mailboxes["tls"].messages) >= 3)
+        node.wait("the alert resolves", lambda: len(plain.subjects("b")) >= 2)
+        assert "gone@example.org: " in (status := otelctl("destinations")) and "full@example.org: " in status, status
         mailboxes["starttls"].start()
-        for mailbox in mailboxes.values():
-            node.wait("all messages arrive", lambda: len(mailbox.messages) >= 3)
-            assert mailbox.subjects() == ["[FIRING:1] TestNotification", "[FIRING:1] Größe", "[RESOLVED] Größe"], mailbox.subjects()
-            assert len({message["Message-ID"] for _, message in mailbox.messages}) == 3
-            lines = mailbox.messages[1][1].get_content().splitlines()
+        plain.is_full = False
+        for mailbox, name in [(plain, "full"), (plain, "slow"), *((mailbox, "b") for mailbox in mailboxes.values())]:
+            node.wait("all messages arrive", lambda: len(mailbox.subjects(name)) >= 2)
+            assert mailbox.subjects(name) == SUBJECTS, mailbox.subjects(name)
+            first, second = mailbox.messages_to(name)
+            assert first["Message-ID"] != second["Message-ID"]
+            lines = first.get_content().splitlines()
             assert "." in lines and f"Alerts: http://127.0.0.1:{query}/ui/alerts?alertname=Gr%C3%B6%C3%9Fe" in lines, lines
-        assert mailboxes["none"].messages[1][0] == ["b@example.org"], mailboxes["none"].messages
-        node.wait("the rejection shows", lambda: "some recipients; gone@example.org: " in otelctl("destinations"))
+
+        set_destination("none", plain, "none", others=["corrected", "full", "slow"])
+        node.wait("the corrected address gets what it has missed", lambda: plain.subjects("corrected") == SUBJECTS)
+        assert all(plain.subjects(name) == SUBJECTS for name in ["full", "slow", "b"]), plain.messages
         assert PASSWORD not in node.output()
     finally:
         node.kill()

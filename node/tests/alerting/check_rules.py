@@ -125,7 +125,10 @@ class Scenario:
                 alert = self.receiver.announced.latest[tenant, rule["name"], "flapping"]
                 labels |= {"alertname": rule["name"], "service_name": "flapping", "region": "north"}
                 assert alert["labels"] == labels, alert
-                assert alert["annotations"] == {"summary": "flapping fails in the north"}, alert
+                # The names in Chinese depend on the version of Alertmanager.
+                texts = {text for name, text in alert["annotations"].items() if not name.startswith("oteld_")}
+                assert texts == {"flapping fails in the north", "disk", "replace"}, alert
+                assert alert["annotations"]["summary"] == "flapping fails in the north", alert
                 url, query = alert["generatorURL"].split("?")
                 assert url == f"{EXTERNAL_URL}/ui/{page}", alert
                 assert dict(urllib.parse.parse_qsl(query)) == {"q": rule["query"], **parameters}, alert

@@ -10,6 +10,8 @@ groups:
         expr: max by (service_name) (last_over_time(failing{service_name!="slow"}[1h])) == 1
         annotations: &annotations
           summary: "{{ $labels.service_name }} fails in the {{ $externalLabels.region }}"
+          原因: disk
+          方法: replace
       - alert: Log
         expr: last_over_time({service_name=~".+", service_name!="slow"} | logfmt | unwrap failing [1h]) by (service_name) == 1
         annotations: *annotations

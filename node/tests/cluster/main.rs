@@ -28,6 +28,7 @@ mod membership;
 mod moves;
 mod notices;
 mod notifications;
+mod receivers;
 mod objects;
 mod oidc;
 mod power;

@@ -19,7 +19,7 @@ use crate::senders;
 const SECRET: &str = "the-secret-of-the-receiver";
 const MINUTE_NANOS: u64 = 60_000_000_000;
 
-const QUEUE_RULE: &str = r#"groups:
+pub(crate) const QUEUE_RULE: &str = r#"groups:
 - name: shop
   interval: 1s
   rules:
@@ -59,7 +59,11 @@ impl Receiver {
     }
 }
 
-async fn first_of(messages: &Mutex<Vec<Value>>, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+pub(crate) async fn first_of(
+    messages: &Mutex<Vec<Value>>,
+    what: &str,
+    predicate: impl Fn(&Value) -> bool,
+) -> Value {
     until(what, async || {
         let messages = messages.lock();
         messages.iter().find(|message| predicate(message)).cloned().ok_or(format!("{messages:?}").into())
@@ -74,7 +78,7 @@ fn has_alert(message: &Value, job: &str, status: &str) -> bool {
 
 impl Front {
     /// Repeats a change until the meta group has committed it.
-    async fn commit(&self, method: reqwest::Method, path: &str, body: Value) {
+    pub(crate) async fn commit(&self, method: reqwest::Method, path: &str, body: Value) {
         until(path, async || {
             let request = self.http.request(method.clone(), format!("{}/api/v1/{path}", self.query));
             let response = request.json(&body).send().await.map_err(|error| error.to_string())?;
@@ -98,7 +102,7 @@ impl Front {
         self.commit(reqwest::Method::PUT, "admin/destinations/default/team", body).await;
     }
 
-    async fn set_queue(&self, job: &str, length: f64) {
+    pub(crate) async fn set_queue(&self, job: &str, length: f64) {
         self.store(&metrics(job, "queue", false, [(now(), length)]), Way::Grpc).await;
     }
 
@@ -177,10 +181,14 @@ async fn otelctl_manages_destinations_and_silences_and_lists_the_history() {
     webhook.message("the test", |message| message["groupLabels"]["alertname"] == "TestNotification").await;
     slack.is_down.store(true, SeqCst);
     assert!(!front.expect_ctl("destinations test chat", 1, &["503"]).contains(SECRET));
+    front.expect_ctl("destinations", 0, &["chat: the receiver returned 503"]);
     slack.is_down.store(false, SeqCst);
+    front.expect_ctl("destinations test chat", 0, &[]);
+    assert!(!front.expect_ctl("destinations", 0, &[]).contains("chat: "));
     front.expect_ctl("destinations --tenant other", 0, &["no destinations"]);
 
     front.expect_ctl("silences add {}", 1, &["needs a selector"]);
+    front.expect_ctl("silences add job=~\"a|\"", 1, &["missing label"]);
     front.expect_ctl("silences add job=~\"a|c\" --comment deploy", 0, &["ends at"]);
     front.load_rules(QUEUE_RULE).await;
     for job in ["a", "c", "b"] {
@@ -228,7 +236,7 @@ async fn otelctl_manages_destinations_and_silences_and_lists_the_history() {
 }
 
 /// Stores 400 requests of the service `shop`, three minutes ago. The 100 of version 2 fail and take 2 s, and each has an error log.
-async fn store_bad_release(front: &Front) {
+pub(crate) async fn store_bad_release(front: &Front) {
     let start = (now() / MINUTE_NANOS - 3) * MINUTE_NANOS;
     let resource = |version: &str| {
         let attribute = |key, value| json!({ "key": key, "value": { "stringValue": value } });

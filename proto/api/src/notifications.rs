@@ -40,12 +40,37 @@ pub enum Channel {
     Webhook {
         url: Secret,
         bearer_token: Option<Secret>,
+        /// A JSON document to post instead, whose strings are templates, such as `{"content": "{{ .title }}"}`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        body_template: Option<Secret>,
     },
     /// Posts to an incoming webhook of Slack, Mattermost or another server that accepts Slack's messages.
     Slack {
         url: Secret,
     },
+    /// Posts an Adaptive Card to a Workflows webhook of Microsoft Teams.
+    Teams {
+        url: Secret,
+    },
+    /// Triggers and resolves alerts through PagerDuty's Events API v2.
+    PagerDuty {
+        /// The integration key of a service.
+        routing_key: Secret,
+        /// The default is `https://events.pagerduty.com/v2/enqueue`.
+        url: Option<Secret>,
+    },
     Email(Email),
+}
+
+impl Channel {
+    /// Returns whether version 0.2.0 lacks this kind of channel.
+    pub fn is_recent(&self) -> bool {
+        match self {
+            Channel::Webhook { body_template, .. } => body_template.is_some(),
+            Channel::Slack { .. } | Channel::Email(_) => false,
+            Channel::Teams { .. } | Channel::PagerDuty { .. } => true,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -126,15 +151,15 @@ pub struct Destinations {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DestinationStatus {
     pub name: String,
-    /// `webhook`, `slack` or `email`.
+    /// `webhook`, `slack`, `teams`, `pagerduty` or `email`.
     #[serde(rename = "type")]
     pub kind: String,
     /// The scheme, host and port of the URL, or the recipients and the server of an email. Only administrators get it.
     pub target: Option<String>,
     pub options: DeliveryOptions,
-    /// The time of the latest message about alerts that it accepted.
+    /// The time of the latest message that it accepted, which can be a test.
     pub last_delivery_at: Option<String>,
-    /// Why the latest attempt failed; absent if it succeeded. Only administrators get the cause.
+    /// Why the latest attempt failed, for each address of an email; absent if it succeeded. Only administrators get the cause.
     pub error: Option<String>,
     /// The number of alerts whose start or end it has yet to receive.
     pub undelivered: usize,
@@ -143,7 +168,8 @@ pub struct DestinationStatus {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateSilence {
-    /// A selector of alerts, such as `{alertname="DiskFull", host=~"db-.*"}`.
+    /// A selector of alerts, such as `{alertname="DiskFull", host=~"db-.*"}`. It is refused if all of its matchers are `=` or
+    /// `=~`, and match a missing label.
     pub selector: String,
     /// The default is now.
     pub starts_at: Option<String>,
@@ -158,7 +184,7 @@ pub struct Silences {
     pub silences: Vec<Silence>,
 }
 
-/// Keeps the alerts that it selects from all destinations. Alertmanager still receives them.
+/// Keeps the alerts that it selects from all destinations, and from Alertmanager unless it already has them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Silence {
     pub id: String,

@@ -23,11 +23,12 @@ pub(crate) enum DestinationsCommand {
     List,
     /// Create a destination, or change the given properties of an existing one.
     #[command(after_help = "\
-A URL, token or password of the form @FILE is read from that file, which keeps it out of the shell's history.
+A URL, key, token, password or template of the form @FILE is read from that file, which keeps it out of the shell's history.
 
 Examples:
   otelctl destinations set team --slack @slack-url.txt
-  otelctl destinations set pager --webhook https://pager.example.org/in --selector 'severity=\"critical\"'
+  otelctl destinations set pager --pagerduty @routing-key.txt --selector 'severity=\"critical\"'
+  otelctl destinations set chat --webhook @url.txt --body-template '{\"text\": \"{{ .title }}\"}'
   otelctl destinations set mail --email team@example.org --from oteld@example.org \\
       --smtp-host mail.example.org --smtp-username oteld --smtp-password @password.txt")]
     Set(Box<SetArguments>),
@@ -44,11 +45,23 @@ pub(crate) struct SetArguments {
     #[arg(long, value_name = "URL", group = "channel", value_parser = secret)]
     webhook: Option<Secret>,
     /// Send this token with each request to the webhook.
-    #[arg(long, value_name = "TOKEN", requires = "webhook", conflicts_with_all = ["slack", "email"], value_parser = secret)]
+    #[arg(long, value_name = "TOKEN", requires = "webhook", conflicts_with_all = ["slack", "teams", "pagerduty", "email"], value_parser = secret)]
     bearer_token: Option<Secret>,
+    /// Post this JSON document to the webhook instead. Its strings are templates.
+    #[arg(long, value_name = "JSON", requires = "webhook", conflicts_with_all = ["slack", "teams", "pagerduty", "email"], value_parser = secret)]
+    body_template: Option<Secret>,
     /// Post to this incoming webhook of Slack or Mattermost.
     #[arg(long, value_name = "URL", group = "channel", value_parser = secret)]
     slack: Option<Secret>,
+    /// Post to this Workflows webhook of Microsoft Teams.
+    #[arg(long, value_name = "URL", group = "channel", value_parser = secret)]
+    teams: Option<Secret>,
+    /// Page the PagerDuty service that has this integration key of the Events API v2.
+    #[arg(long, value_name = "KEY", group = "channel", value_parser = secret)]
+    pagerduty: Option<Secret>,
+    /// Send the events to this URL, such as that of the EU region (default: the US region).
+    #[arg(long, value_name = "URL", requires = "pagerduty", conflicts_with_all = ["webhook", "slack", "teams", "email"], value_parser = secret)]
+    pagerduty_url: Option<Secret>,
     /// Send an email to this address; repeatable.
     #[arg(long, value_name = "ADDRESS", group = "channel", requires_all = ["from", "smtp_host"])]
     email: Vec<String>,
@@ -105,10 +118,17 @@ impl SetArguments {
     /// Returns `None` if the arguments change only options.
     fn channel(&self) -> Option<Channel> {
         if let Some(url) = self.webhook.clone() {
-            return Some(Channel::Webhook { url, bearer_token: self.bearer_token.clone() });
+            let bearer_token = self.bearer_token.clone();
+            return Some(Channel::Webhook { url, bearer_token, body_template: self.body_template.clone() });
         }
         if let Some(url) = self.slack.clone() {
             return Some(Channel::Slack { url });
+        }
+        if let Some(url) = self.teams.clone() {
+            return Some(Channel::Teams { url });
+        }
+        if let Some(routing_key) = self.pagerduty.clone() {
+            return Some(Channel::PagerDuty { routing_key, url: self.pagerduty_url.clone() });
         }
         Some(Channel::Email(Email {
             to: self.email.clone(),
@@ -166,7 +186,9 @@ async fn set(client: &Client, tenant: &str, arguments: &SetArguments) -> Result<
     let current = client.destinations(tenant).await?.destinations.into_iter().find(|of| of.name == *name);
     let channel = arguments.channel();
     if current.is_none() && channel.is_none() {
-        return Err(ClientError::Invalid("a new destination needs --webhook, --slack or --email".to_owned()));
+        return Err(ClientError::Invalid(
+            "a new destination needs --webhook, --slack, --teams, --pagerduty or --email".to_owned(),
+        ));
     }
     let replace = current.is_some();
     let defaults =

@@ -16,6 +16,8 @@ pub(crate) enum SilencesCommand {
     /// List the current and the recently expired silences. This is the default.
     List,
     /// Keep the alerts with these labels from all destinations for a while.
+    ///
+    /// Alertmanager gets no new ones, but keeps repeating those that it already has.
     #[command(after_help = "\
 Examples:
   otelctl silences add 'alertname=\"DiskFull\", host=~\"db-.*\"' --duration 8h --comment 'replacing disks'

@@ -11,6 +11,7 @@ use oteld_query::promql::Labels;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::policy::{Recipient, Route};
 use crate::erasure::{Erasures, QueriedAnnotations};
 
 /// How long an episode is kept after its end, and thus how long a destination may be unreachable.
@@ -18,13 +19,13 @@ pub const RETENTION_MS: i64 = 24 * 3_600_000;
 /// Maximum number and size of the ended episodes. Beyond them, those that ended first are dropped.
 pub(super) const ENDED_MAX: usize = 5000;
 pub(super) const ENDED_BYTES_MAX: usize = 8 << 20;
-/// How long the health of a destination is kept after its latest attempt.
+/// How long the health of a recipient is kept after its latest attempt.
 const HEALTH_RETENTION_MS: i64 = 90 * RETENTION_MS;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
     pub(super) episodes: BTreeMap<EpisodeKey, Episode>,
-    /// By the id of the destination.
+    /// By the id of the recipient.
     pub(super) health: BTreeMap<u64, Health>,
 }
 
@@ -45,11 +46,12 @@ pub struct Episode {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) queried: Option<QueriedAnnotations>,
     pub ended_at_ms: Option<i64>,
-    /// The latest message about it that each destination has accepted, by the id of the destination.
+    /// The latest message about it that each recipient has accepted, by the id of the recipient. The id of an email destination
+    /// has what all of its addresses have accepted, which is the only entry that version 0.2.0 reads and writes.
     pub(super) deliveries: BTreeMap<u64, Delivery>,
     /// Whether a deletion has left it only its name.
     #[serde(default, skip_serializing_if = "Not::not")]
-    pub(super) is_erased: bool,
+    pub is_erased: bool,
 }
 
 /// What a message says about an episode.
@@ -83,8 +85,15 @@ impl Episode {
         self.labels.get("alertname")
     }
 
-    pub(super) fn record(&mut self, destination: u64, delivery: Delivery) {
-        let known = self.deliveries.entry(destination).or_insert(delivery);
+    /// Returns the latest message that counts as accepted by a recipient of `route`. An address that was added later is told
+    /// about the episodes that still fire, and about those that another address has missed, but not about the rest.
+    pub(super) fn delivery(&self, route: &Route, recipient: &Recipient) -> Option<Delivery> {
+        let shared = self.deliveries.get(&route.destination.id).filter(|_| self.ended_at_ms.is_some());
+        self.deliveries.get(&recipient.id).max(shared).copied()
+    }
+
+    pub(super) fn record(&mut self, id: u64, delivery: Delivery) {
+        let known = self.deliveries.entry(id).or_insert(delivery);
         *known = delivery.max(*known);
     }
 
@@ -94,9 +103,9 @@ impl Episode {
         if self.ended_at_ms < other.ended_at_ms {
             self.deliveries.values_mut().for_each(|delivery| delivery.stage = Stage::Firing);
         }
-        for (&destination, &Delivery { at_ms, stage }) in &other.deliveries {
+        for (&id, &Delivery { at_ms, stage }) in &other.deliveries {
             let stage = if other.ended_at_ms < self.ended_at_ms { Stage::Firing } else { stage };
-            self.record(destination, Delivery { at_ms, stage });
+            self.record(id, Delivery { at_ms, stage });
         }
         if (other.ended_at_ms, &other.annotations, &other.queried)
             > (self.ended_at_ms, &self.annotations, &self.queried)
@@ -127,8 +136,8 @@ impl Ledger {
                 .and_modify(|known| known.merge(episode))
                 .or_insert_with(|| episode.clone());
         }
-        for (destination, health) in &other.health {
-            let known = self.health.entry(*destination).or_default();
+        for (id, health) in &other.health {
+            let known = self.health.entry(*id).or_default();
             known.delivered_at_ms = known.delivered_at_ms.max(health.delivered_at_ms);
             known.failure = known.failure.take().max(health.failure.clone());
         }
@@ -166,21 +175,35 @@ impl Ledger {
         });
     }
 
-    /// Returns the time of the latest message that a destination has accepted.
-    pub fn delivered_at_ms(&self, destination: u64) -> Option<i64> {
-        self.health.get(&destination)?.delivered_at_ms
+    /// Returns the time of the latest message that any recipient of `route` has accepted.
+    pub fn delivered_at_ms(&self, route: &Route) -> Option<i64> {
+        let ids = route.recipients.iter().map(|recipient| recipient.id).chain([route.destination.id]);
+        ids.filter_map(|id| self.health.get(&id)?.delivered_at_ms).max()
     }
 
-    /// Returns why the latest attempt to reach a destination failed; `None` if it succeeded.
-    pub fn failure(&self, destination: u64) -> Option<&str> {
-        let Health { delivered_at_ms, failure } = self.health.get(&destination)?;
+    /// Returns why the latest attempt to reach a recipient failed; `None` if it succeeded.
+    pub fn failure(&self, recipient: &Recipient) -> Option<&str> {
+        let Health { delivered_at_ms, failure } = self.health.get(&recipient.id)?;
         failure.as_ref().filter(|(at_ms, _)| Some(*at_ms) > *delivered_at_ms).map(|(_, cause)| cause.as_str())
     }
 
+    /// Describes the failures of all recipients of `route`; `None` if there is none.
+    pub fn failures(&self, route: &Route) -> Option<String> {
+        let causes = route.recipients.iter().filter_map(|of| Some(of.describe(self.failure(of)?)));
+        Some(Vec::from_iter(causes).join("; ")).filter(|text| !text.is_empty())
+    }
+
+    /// Records a successful attempt, which counts as later than every known failure.
+    pub fn record_success(&mut self, recipient: &Recipient, now_ms: i64) {
+        let health = self.health.entry(recipient.id).or_default();
+        let at_ms = health.failure.as_ref().map_or(now_ms, |(failed_ms, _)| now_ms.max(*failed_ms));
+        health.delivered_at_ms = health.delivered_at_ms.max(Some(at_ms));
+    }
+
     /// Records a failed attempt, which counts as later than every known delivery. Repeating the same failure changes nothing.
-    pub fn record_failure(&mut self, destination: u64, cause: &str, now_ms: i64) {
-        if self.failure(destination) != Some(cause) {
-            let health = self.health.entry(destination).or_default();
+    pub fn record_failure(&mut self, recipient: &Recipient, cause: &str, now_ms: i64) {
+        if self.failure(recipient) != Some(cause) {
+            let health = self.health.entry(recipient.id).or_default();
             let at_ms = health.delivered_at_ms.map_or(now_ms, |delivered_ms| now_ms.max(delivered_ms + 1));
             health.failure = Some((at_ms, cause.to_owned()));
         }

@@ -8,6 +8,7 @@ use oteld_query::promql::{Labels, MatchOp, Matcher, Matchers, parse_selector};
 use oteld_query::{Limits, QueryError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const INTERVAL_MS_MIN: i64 = 1000;
 
@@ -15,11 +16,41 @@ const INTERVAL_MS_MIN: i64 = 1000;
 pub struct Destination {
     /// Random. It stays the same when the destination is edited.
     pub id: u64,
-    /// The time in Unix milliseconds since which it has selected the same alerts. It is owed nothing about earlier episodes,
-    /// unless they still fire.
+    /// It is owed nothing about the episodes that ended before this time, in Unix milliseconds.
     pub since_ms: i64,
     pub channel: Channel,
     pub options: DeliveryOptions,
+}
+
+/// A receiver with its own deliveries: an address of an email destination, or any other destination as a whole.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Recipient {
+    /// The key in a ledger. Without an address, it is the id of the destination.
+    pub id: u64,
+    /// An email address without its display name.
+    pub address: Option<String>,
+}
+
+impl Recipient {
+    fn all_of(Destination { id, channel, .. }: &Destination) -> Vec<Recipient> {
+        let Channel::Email(email) = channel else { return vec![Recipient { id: *id, address: None }] };
+        let mut recipients = Vec::new();
+        for mailbox in email.to.iter().map(|mailbox| mailbox.trim()) {
+            let named = mailbox.strip_suffix('>').and_then(|start| start.rsplit_once('<'));
+            let address = named.map_or(mailbox, |(_, address)| address.trim());
+            let id = xxh3_64_with_seed(address.as_bytes(), *id);
+            let recipient = Recipient { id, address: Some(address.to_owned()) };
+            if !recipients.contains(&recipient) {
+                recipients.push(recipient);
+            }
+        }
+        recipients
+    }
+
+    /// Prefixes the cause of a failure with the address, if there is one.
+    pub fn describe(&self, cause: &str) -> String {
+        self.address.as_ref().map_or_else(|| cause.to_owned(), |address| format!("{address}: {cause}"))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,9 +103,11 @@ impl AlertSelector {
         Ok(AlertSelector { matchers: Matchers::new(&parsed)?, parsed })
     }
 
-    /// Returns whether it has no matchers.
-    pub fn is_empty(&self) -> bool {
-        self.parsed.is_empty()
+    /// Returns whether it only has matchers such as `rack=""` or `rack=~".*"`, or none. It then selects every alert that lacks
+    /// their labels, which is rarely intended. A negative matcher states that intent.
+    pub fn is_indiscriminate(&self) -> bool {
+        self.parsed.iter().all(|matcher| matches!(matcher.op, MatchOp::Equal | MatchOp::Regex))
+            && self.matches(&Labels::default())
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
@@ -92,6 +125,7 @@ impl AlertSelector {
 #[derive(Debug)]
 pub struct Route {
     pub destination: Destination,
+    pub recipients: Vec<Recipient>,
     pub(super) selector: AlertSelector,
     pub(super) group_interval_ms: i64,
     pub(super) repeat_interval_ms: i64,
@@ -114,6 +148,7 @@ impl Route {
             selector: AlertSelector::parse(selector)?,
             group_interval_ms: interval_ms("group_interval", group_interval)?,
             repeat_interval_ms: interval_ms("repeat_interval", repeat_interval)?,
+            recipients: Recipient::all_of(&destination),
             destination,
         };
         if route.repeat_interval_ms < route.group_interval_ms {
@@ -146,8 +181,28 @@ impl Policy {
         })
     }
 
-    pub(super) fn is_silenced(&self, labels: &Labels, time_ms: i64) -> bool {
+    pub fn is_silenced(&self, labels: &Labels, time_ms: i64) -> bool {
         self.silenced_by(labels, time_ms).next().is_some()
+    }
+
+    /// Returns whether silences select `labels` without a gap from `start_ms` to `end_ms`, inclusive.
+    pub fn is_silenced_throughout(&self, labels: &Labels, start_ms: i64, end_ms: i64) -> bool {
+        let mut gaps = self.silence_ends(labels, start_ms, end_ms).chain([start_ms]);
+        gaps.all(|time_ms| self.is_silenced(labels, time_ms))
+    }
+
+    /// Yields the ends of the silences of `labels` that are after `start_ms`, and not after `end_ms`.
+    pub(super) fn silence_ends(
+        &self,
+        labels: &Labels,
+        start_ms: i64,
+        end_ms: i64,
+    ) -> impl Iterator<Item = i64> {
+        self.silences.values().filter_map(move |(silence, selector)| {
+            // A silence that was ended before its start has had no effect.
+            let has_ended = silence.start_ms.max(start_ms) < silence.end_ms && silence.end_ms <= end_ms;
+            (has_ended && selector.matches(labels)).then_some(silence.end_ms)
+        })
     }
 
     /// Returns whether any destination would be told about an alert at a time.

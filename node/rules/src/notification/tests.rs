@@ -29,6 +29,14 @@ fn route(since_ms: i64, options: DeliveryOptions) -> Route {
     Route::new(Destination { id: 7, since_ms, channel, options }).unwrap()
 }
 
+/// Has the id of [`route`], which thus treats it as version 0.2.0 does: as one recipient.
+fn mail_route(to: &[&str]) -> Route {
+    let email =
+        serde_json::json!({ "type": "email", "to": to, "from": "oteld@example.org", "host": "localhost" });
+    let channel = serde_json::from_value(email).unwrap();
+    Route::new(Destination { channel, ..route(0, DeliveryOptions::default()).destination }).unwrap()
+}
+
 /// A tenant with one rule and one destination.
 struct Tenant {
     now_ms: i64,
@@ -47,17 +55,24 @@ impl Front {
         Front { ledger, observer: Observer::new(TICK_MS) }
     }
 
+    /// Returns the message of the first recipient.
     fn due(&mut self, tenant: &Tenant, state: Option<&RuleState>) -> Option<Message> {
         let rules = [RuleOutcome { name: "Down", interval_ms: TICK_MS, state }];
         self.observer.observe(&mut self.ledger, &rules, &tenant.policy, tenant.now_ms);
-        self.ledger.due(&tenant.policy.routes["team"], &tenant.policy, tenant.now_ms).pop()
+        self.ledger.due(tenant.route(), &tenant.route().recipients[0], &tenant.policy, tenant.now_ms).pop()
+    }
+
+    /// Evaluates the rule while the destination fails.
+    fn miss(&mut self, tenant: &mut Tenant, down: &[usize]) {
+        tenant.evaluate(down.iter().copied());
+        self.due(tenant, Some(&tenant.state)).unwrap();
     }
 
     /// Evaluates the rule and delivers the message. Returns its entries, such as `+1 -2` if host 1 fires and 2 has resolved.
     fn tick(&mut self, tenant: &mut Tenant, down: &[usize]) -> String {
         tenant.evaluate(down.iter().copied());
         let Some(message) = self.due(tenant, Some(&tenant.state)) else { return String::new() };
-        self.ledger.record_delivery(&message, tenant.now_ms);
+        self.ledger.record_delivery(tenant.route(), &message, tenant.now_ms);
         let sign = |entry: &Entry| if entry.stage == Stage::Firing { '+' } else { '-' };
         Vec::from_iter(message.entries.iter().map(|entry| format!("{}{}", sign(entry), host_of(entry))))
             .join(" ")
@@ -69,6 +84,14 @@ impl Tenant {
         let file = crate::parse("groups: [{name: g, rules: [{alert: Down, expr: down}]}]", None).unwrap();
         let policy = Policy { routes: [("team".to_owned(), route(0, options))].into(), ..Policy::default() };
         Tenant { now_ms: 0, rule: file.groups[0].rules[0].clone(), state: RuleState::default(), policy }
+    }
+
+    fn route(&self) -> &Route {
+        &self.policy.routes["team"]
+    }
+
+    fn set_route(&mut self, route: Route) {
+        self.policy.routes.insert("team".into(), route);
     }
 
     fn evaluate(&mut self, down: impl IntoIterator<Item = usize>) {
@@ -129,7 +152,7 @@ fn erased_episode_is_resolved_by_its_name_and_never_announced() {
     let entries = BTreeSet::from_iter(message.entries.iter().map(|of| (of.stage, of.episode.labels.clone())));
     let name = Labels::from_iter([("alertname", "Down")]);
     assert_eq!(entries, [(Stage::Firing, labels(2)), (Stage::Resolved, name)].into());
-    front.ledger.record_delivery(&message, tenant.now_ms);
+    front.ledger.record_delivery(tenant.route(), &message, tenant.now_ms);
 
     // Later rows have the same text.
     assert_eq!(front.tick(&mut tenant, &[1, 2]), "+2 +1");
@@ -167,7 +190,7 @@ fn an_announced_alert_stays_open_while_it_is_silenced_or_deselected() {
             tenant.silence(r#"{host="2"}"#, 10);
         } else {
             let narrower = DeliveryOptions { selector: r#"host!="2""#.into(), ..options.clone() };
-            tenant.policy.routes.insert("team".into(), route(0, narrower));
+            tenant.set_route(route(0, narrower));
         }
         let down: [&[usize]; 5] = [&[2], &[2], &[2], &[2], &[]];
         assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["-1 +2", "", "", "", "-2"]);
@@ -179,10 +202,97 @@ fn a_new_destination_gets_firing_alerts_but_no_past_ones() {
     let (mut front, mut tenant) = start(DeliveryOptions::default());
     front.tick(&mut tenant, &[1, 2]);
     front.tick(&mut tenant, &[2]);
-    let mut other = route(tenant.now_ms + 1, DeliveryOptions::default());
-    other.destination.id += 1;
-    tenant.policy.routes.insert("team".into(), other);
+    let other = Destination { id: 8, since_ms: tenant.now_ms + 1, ..tenant.route().destination.clone() };
+    tenant.set_route(Route::new(other).unwrap());
     assert_eq!(front.tick(&mut tenant, &[2]), "+2");
+}
+
+#[test]
+fn a_missed_alert_that_is_older_than_its_destination_is_announced() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    tenant.evaluate([1]);
+    tenant.set_route(route(tenant.now_ms + 1, DeliveryOptions::default()));
+    front.miss(&mut tenant, &[1]);
+    assert_eq!([(); 3].map(|()| front.tick(&mut tenant, &[])), ["+1", "-1", ""]);
+}
+
+#[test]
+fn a_changed_selector_keeps_missed_alerts_but_adds_no_earlier_ones() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    // Another destination makes the ledger record all hosts.
+    let all = Destination { id: 8, ..tenant.route().destination.clone() };
+    tenant.policy.routes.insert("all".into(), Route::new(all).unwrap());
+    tenant.set_route(route(0, DeliveryOptions { selector: r#"host!="1""#.into(), ..Default::default() }));
+    let down: [&[usize]; 2] = [&[1], &[2]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "+2"]);
+    let down: [&[usize]; 5] = [&[3], &[], &[], &[], &[]];
+    down.iter().for_each(|down| front.miss(&mut tenant, down));
+
+    let since_ms = front.ledger.owed_since_ms(tenant.route(), &tenant.policy, tenant.now_ms);
+    tenant.set_route(route(since_ms, DeliveryOptions::default()));
+    assert_eq!([(); 3].map(|()| front.tick(&mut tenant, &[])), ["-2 +3", "-3", ""]);
+}
+
+#[test]
+fn a_corrected_address_gets_missed_and_firing_alerts_only() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    tenant.set_route(mail_route(&["a@example.org"]));
+    let down: [&[usize]; 3] = [&[1], &[1, 2], &[1]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["+1", "+1 +2", "+1 -2"]);
+    // Only the first address gets messages. Its display name does not matter.
+    tenant.set_route(mail_route(&["A <a@example.org>", "b@exmaple.org", "a@example.org"]));
+    assert_eq!(tenant.route().recipients.len(), 2);
+    let down: [&[usize]; 3] = [&[1], &[1, 3], &[1]];
+    assert_eq!(down.map(|down| front.tick(&mut tenant, down)), ["", "+1 +3", "+1 -3"]);
+    assert_eq!(front.ledger.undelivered(tenant.route(), &tenant.policy, tenant.now_ms).len(), 2);
+
+    tenant.set_route(mail_route(&["b@example.org", "a@example.org"]));
+    assert_eq!([(); 3].map(|()| front.tick(&mut tenant, &[1])), ["+1 +3", "+1 -3", ""]);
+    assert!(front.ledger.undelivered(tenant.route(), &tenant.policy, tenant.now_ms).is_empty());
+}
+
+#[test]
+fn the_latest_attempt_decides_the_health_of_each_address() {
+    let route = mail_route(&["a@example.org", "B <b@example.org>"]);
+    let mut ledger = Ledger::default();
+    route.recipients.iter().for_each(|recipient| ledger.record_failure(recipient, "452", 20));
+    assert_eq!(ledger.failures(&route).unwrap(), "a@example.org: 452; b@example.org: 452");
+    // This front has a slower clock.
+    ledger.record_success(&route.recipients[0], 10);
+    assert_eq!(ledger.failures(&route).unwrap(), "b@example.org: 452");
+    ledger.record_success(&route.recipients[1], 30);
+    assert_eq!((ledger.failures(&route), ledger.delivered_at_ms(&route)), (None, Some(30)));
+}
+
+#[test]
+fn an_announced_alert_is_repeated_once_when_its_silences_end() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    tenant.evaluate([1]);
+    let first = front.due(&tenant, Some(&tenant.state)).unwrap();
+    front.ledger.record_delivery(tenant.route(), &first, tenant.now_ms);
+    tenant.silence(r#"{host="1"}"#, 1);
+    assert_eq!(front.tick(&mut tenant, &[1]), "");
+    tenant.silence(r#"{host="1"}"#, 1);
+    assert_eq!(front.tick(&mut tenant, &[1]), "");
+    let is_covered = |start_ms, end_ms| tenant.policy.is_silenced_throughout(&labels(1), start_ms, end_ms);
+    assert!(is_covered(TICK_MS, 3 * TICK_MS));
+    assert!(!is_covered(TICK_MS - 1, 3 * TICK_MS) && !is_covered(TICK_MS, 3 * TICK_MS + 1));
+
+    tenant.evaluate([1]);
+    assert_ne!(front.due(&tenant, Some(&tenant.state)).unwrap().id, first.id);
+    tenant.silence(r#"{host="2"}"#, 1);
+    assert_eq!([(); 3].map(|()| front.tick(&mut tenant, &[1])), ["+1", "", ""]);
+}
+
+#[test]
+fn a_selector_of_only_missing_labels_is_indiscriminate() {
+    let is_indiscriminate = |text| AlertSelector::parse(text).unwrap().is_indiscriminate();
+    for text in ["", "{}", r#"a="""#, r#"a=~".*""#, r#"a=~"b|", c="""#] {
+        assert!(is_indiscriminate(text), "{text}");
+    }
+    for text in [r#"a="b""#, r#"a=~".+""#, r#"a!="b""#, r#"a="", c="d""#] {
+        assert!(!is_indiscriminate(text), "{text}");
+    }
 }
 
 #[test]
@@ -204,9 +314,8 @@ fn a_missing_alert_ends_only_after_complete_evaluations_without_it() {
 
     // The rule is deleted.
     for ticks in 0..3 {
-        assert_eq!(
-            front.ledger.undelivered(&tenant.policy.routes["team"], &tenant.policy, tenant.now_ms),
-            0,
+        assert!(
+            front.ledger.undelivered(tenant.route(), &tenant.policy, tenant.now_ms).is_empty(),
             "{ticks}"
         );
         tenant.now_ms += TICK_MS;
@@ -247,7 +356,6 @@ fn invalid_options_are_rejected() {
     for selector in ["{a=}", "up{a=\"b\"}", "{a=\"b\"} or {c=\"d\"}", "{a=\"b\"}[5m]", "{a=~\"(\"}"] {
         assert!(AlertSelector::parse(selector).is_err(), "{selector}");
     }
-    assert!(["", "{}"].iter().all(|text| AlertSelector::parse(text).unwrap().is_empty()));
     let mut destination = route(0, DeliveryOptions::default()).destination;
     for repeat_interval in ["0s", "soon", "30s"] {
         destination.options.repeat_interval = repeat_interval.into();
@@ -266,7 +374,7 @@ enum Attempt {
     Crashed,
 }
 
-/// One evaluation interval of a cluster with two fronts.
+/// One evaluation interval of a cluster with two fronts, and an email destination with two addresses.
 #[derive(Clone, Debug)]
 struct Step {
     down: BTreeSet<usize>,
@@ -275,45 +383,70 @@ struct Step {
     /// Whether the other front believes to be the owner too, with the state of the previous evaluation.
     has_rival: bool,
     replicates: bool,
-    attempt: Attempt,
+    /// Whether the owner runs version 0.2.0, and sends one message to both addresses. The first attempt then counts for both.
+    is_previous_release: bool,
+    /// By address.
+    attempts: [Attempt; 2],
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let attempt =
         prop::sample::select(vec![Attempt::Accepted, Attempt::Refused, Attempt::ReplyLost, Attempt::Crashed]);
-    (prop::collection::btree_set(0..3_usize, 0..3), 0..2_usize, any::<[bool; 2]>(), attempt).prop_map(
-        |(down, owner, [has_rival, replicates], attempt)| Step {
+    let down = prop::collection::btree_set(0..3_usize, 0..3);
+    (down, 0..2_usize, any::<[bool; 2]>(), prop::bool::weighted(0.1), [attempt.clone(), attempt]).prop_map(
+        |(down, owner, [has_rival, replicates], is_previous_release, attempts)| Step {
             down,
             owner,
             has_rival,
             replicates,
-            attempt,
+            is_previous_release,
+            attempts,
         },
     )
 }
 
-/// Runs `steps`, and then lets the cluster recover with no alert. Returns the messages that the receiver got.
-fn simulate(steps: &[Step]) -> Vec<Message> {
+/// Runs `steps`, and then lets the cluster recover with no alert. Returns the messages that each address got.
+fn simulate(steps: &[Step], since_ms: i64) -> [Vec<Message>; 2] {
     let mut tenant = Tenant::new(DeliveryOptions::default());
+    let destination = mail_route(&["a@example.org", "b@example.org"]).destination;
+    tenant.set_route(Route::new(Destination { since_ms, ..destination }).unwrap());
+    let undivided = route(since_ms, DeliveryOptions::default());
     let mut fronts = [(); 2].map(|()| Front::new(Ledger::default()));
-    let mut received = Vec::new();
-    let calm =
-        Step { down: [].into(), owner: 0, has_rival: false, replicates: true, attempt: Attempt::Accepted };
+    let mut received = [Vec::new(), Vec::new()];
+    let calm = Step {
+        down: [].into(),
+        owner: 0,
+        has_rival: false,
+        replicates: true,
+        is_previous_release: false,
+        attempts: [Attempt::Accepted; 2],
+    };
     for step in steps.iter().chain([&calm; 8]) {
         let outdated = tenant.state.clone();
         tenant.evaluate(step.down.iter().copied());
         let rival = step.has_rival.then_some((1 - step.owner, &outdated));
         for (index, state) in [(step.owner, &tenant.state)].into_iter().chain(rival) {
             let front = &mut fronts[index];
-            let Some(message) = front.due(&tenant, Some(state)) else { continue };
-            match step.attempt {
-                Attempt::Accepted => front.ledger.record_delivery(&message, tenant.now_ms),
-                Attempt::Refused | Attempt::ReplyLost => {
-                    front.ledger.record_failure(7, "timeout", tenant.now_ms)
+            front.due(&tenant, Some(state));
+            let route =
+                if step.is_previous_release && index == step.owner { &undivided } else { tenant.route() };
+            for (number, (recipient, attempt)) in route.recipients.iter().zip(step.attempts).enumerate() {
+                let Some(message) = front.ledger.due(route, recipient, &tenant.policy, tenant.now_ms).pop()
+                else {
+                    continue;
+                };
+                match attempt {
+                    Attempt::Accepted => front.ledger.record_delivery(route, &message, tenant.now_ms),
+                    Attempt::Refused | Attempt::ReplyLost => {
+                        front.ledger.record_failure(recipient, "timeout", tenant.now_ms)
+                    }
+                    Attempt::Crashed => *front = Front::new(front.ledger.clone()),
                 }
-                Attempt::Crashed => *front = Front::new(front.ledger.clone()),
+                for (address, mailbox) in received.iter_mut().enumerate() {
+                    let is_addressed = address == number || recipient.address.is_none();
+                    mailbox.extend((is_addressed && attempt != Attempt::Refused).then(|| message.clone()));
+                }
             }
-            received.extend((step.attempt != Attempt::Refused).then_some(message));
         }
         if step.replicates {
             let [a, b] = fronts.each_ref().map(|front| front.ledger.clone());
@@ -322,6 +455,9 @@ fn simulate(steps: &[Step]) -> Vec<Message> {
             assert_eq!(fronts[0].ledger, fronts[1].ledger, "merging is commutative");
         }
     }
+    let owed = fronts[0].ledger.undelivered(&undivided, &tenant.policy, tenant.now_ms);
+    let is_ordered = steps.iter().all(|step| step.replicates && !step.has_rival && !step.is_previous_release);
+    assert!(!is_ordered || owed.is_empty(), "version 0.2.0 would repeat {owed:?}");
     received
 }
 
@@ -332,12 +468,17 @@ fn is_down(steps: &[Step], host: usize, time_ms: i64) -> bool {
 }
 
 proptest! {
+    /// The destination may be created just after the time of the first evaluation.
     #[test]
-    fn every_outage_is_announced_and_resolved_despite_faults(steps in prop::collection::vec(step(), 0..30)) {
+    fn every_outage_reaches_every_address_despite_faults(
+        steps in prop::collection::vec(step(), 0..30),
+        address in 0..2_usize,
+        since_ms in prop::sample::select(vec![0, TICK_MS + 1]),
+    ) {
         let mut stages = BTreeMap::<(usize, i64), Vec<Stage>>::new();
         let mut ends = BTreeMap::new();
         let mut contents = BTreeMap::new();
-        for message in simulate(&steps) {
+        for message in &simulate(&steps, since_ms)[address] {
             let content = Vec::from_iter(message.entries.iter().map(|entry| (entry.key, entry.stage)));
             prop_assert_eq!(*contents.entry(content).or_insert(message.id), message.id, "a duplicate has the same id");
             for entry in &message.entries {
@@ -352,7 +493,7 @@ proptest! {
         for ((host, started_ms), stages) in &stages {
             prop_assert!(is_down(&steps, *host, *started_ms), "no false alarm");
             prop_assert!(stages[0] == Stage::Firing && stages.contains(&Stage::Resolved), "{:?}", stages);
-            let is_ordered = steps.iter().all(|step| step.replicates && !step.has_rival);
+            let is_ordered = steps.iter().all(|step| step.replicates && !step.has_rival && !step.is_previous_release);
             prop_assert!(!is_ordered || stages.is_sorted(), "{:?}", stages);
         }
         for (time_ms, step) in (1..).map(|tick| tick * TICK_MS).zip(&steps) {
@@ -366,11 +507,13 @@ proptest! {
     }
 
     #[test]
-    fn without_faults_each_change_is_news_exactly_once(mut steps in prop::collection::vec(step(), 0..30)) {
+    fn healthy_address_gets_each_change_once_while_another_fails(mut steps in prop::collection::vec(step(), 0..30)) {
         for step in &mut steps {
-            (step.has_rival, step.replicates, step.attempt) = (false, true, Attempt::Accepted);
+            (step.has_rival, step.replicates, step.is_previous_release) = (false, true, false);
+            step.attempts[1] = Attempt::Accepted;
         }
-        let entries = simulate(&steps).into_iter().flat_map(|message| message.entries).filter(|entry| entry.is_new);
+        let [_, messages] = simulate(&steps, 0);
+        let entries = messages.into_iter().flat_map(|message| message.entries).filter(|entry| entry.is_new);
         let mut news = Vec::from_iter(entries.map(|entry| {
             (entry.episode.ended_at_ms.unwrap_or(entry.key.started_at_ms), host_of(&entry), entry.stage)
         }));

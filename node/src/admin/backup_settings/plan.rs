@@ -525,11 +525,15 @@ impl Planner<'_> {
     }
 
     fn alerting_item(&self, tenant: &str, kind: AlertingKind, name: &str, json: &str) -> Decision {
-        let decoded = match kind {
-            AlertingKind::Destination => notification::Route::decode(json).map(drop),
-            AlertingKind::Silence => notification::Silence::decode(json).map(drop),
+        let is_recent = match kind {
+            AlertingKind::Destination => {
+                notification::Route::decode(json).map(|route| route.destination.channel.is_recent())
+            }
+            AlertingKind::Silence => notification::Silence::decode(json).map(|_| false),
         };
-        decoded.map_err(DropReason::corrupt)?;
+        if is_recent.map_err(DropReason::corrupt)? {
+            self.target.state.require(Feature::RecentChannels)?;
+        }
         let key = AlertingKey { tenant: tenant.to_owned(), kind, name: name.to_owned() };
         let to = Some(AlertingItem(json.to_owned()));
         let expect = self.target.state.alerting_items.get(&key).cloned();

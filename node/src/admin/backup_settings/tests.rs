@@ -284,6 +284,19 @@ fn restored_tenant_keeps_inherited_defaults_without_affecting_others() {
 }
 
 #[test]
+fn recent_channel_is_restored_only_after_the_upgrade() {
+    let document = r#"{"id":1,"since_ms":0,"channel":{"type":"teams","url":"http://a"},"options":{}}"#.into();
+    let settings = vec![Setting::Destination { tenant: "shop".into(), name: "chat".into(), document }];
+    let request = RestoreSettings { settings, ..Cluster::new(1, 0).backup() };
+    for (feature_level, is_dropped) in [(2, true), (3, false)] {
+        let mut target = Cluster::new(2, 0);
+        target.state.feature_level = feature_level;
+        let dropped = target.restore(&request).dropped;
+        assert_eq!(dropped.concat().contains("upgrade all nodes first"), is_dropped, "{dropped:?}");
+    }
+}
+
+#[test]
 fn invalid_settings_are_dropped_with_their_cause() {
     let rules = RedactionRules { mask: ["(".into()].into(), ..RedactionRules::default() };
     let settings = vec![

@@ -2,8 +2,8 @@
 //!
 //! The cluster metadata has the rules (`catalog`). Every front copies the alert states of the workers (`replication`) into
 //! its own table (`states`), and assigns the groups to the fronts that responded. The owner of a group evaluates it
-//! (`runner`), again after late data (`revisions`), and sends its alerts to Alertmanager (`notify`). The owner of a tenant
-//! notifies its destinations (`delivery`). Any front serves the API (`http`) from its table.
+//! (`runner`), again after late data (`revisions`), and sends its alerts to Alertmanager (`announcements`, `notify`). The owner
+//! of a tenant notifies its destinations (`delivery`). Any front serves the API (`http`) from its table.
 
 mod catalog;
 mod states;
@@ -16,6 +16,7 @@ mod past;
 mod findings;
 mod samples;
 mod links;
+mod announcements;
 mod notify;
 mod delivery;
 mod parameters;

@@ -4,21 +4,20 @@
 //! firing alerts are resent even while evaluations fail or hang.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use oteld_env::{Backoff, Env};
-use oteld_query::promql::Labels;
-use oteld_rules::{Alert, Group, Rule};
 use oteld_types::policy::Secret;
 use reqwest::{Client, StatusCode, Url};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::catalog::GroupId;
-use super::links::unless_default;
-use super::metrics::Counters;
+use super::announcements::{Announcement, Announcements};
+use super::catalog::{Catalog, GroupId};
+use super::delivery::{ClueSearch, annotations_with, ascii_names, retry_after};
 use super::states::Snapshot;
 use super::{Ruler, timestamp};
 use crate::config::{ConfigError, RulesConfig};
@@ -31,6 +30,8 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// Bounds of the time between two scans for groups to send.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Clues that take longer follow in another request, usually within Alertmanager's `group_wait`.
+const CLUES_DELAY_MAX: Duration = Duration::from_secs(2);
 /// A firing alert expires after this many resend intervals, as in Prometheus.
 const VALIDITY_INTERVALS: i64 = 4;
 /// Keeps equal alerts of different tenants apart. The default tenant has no such label.
@@ -48,6 +49,7 @@ struct SendError {
     message: String,
     /// Whether Alertmanager rejected the content or the tenant. Other groups may still succeed.
     is_rejection: bool,
+    retry_after: Duration,
 }
 
 impl Alertmanager {
@@ -73,54 +75,104 @@ impl Alertmanager {
         Ok(alertmanagers.collect())
     }
 
-    async fn post(&self, tenant: &str, alerts: &[Value], counters: &Counters) -> Result<(), SendError> {
+    async fn send(&self, ruler: &Ruler, tenant: &str, alerts: &[Posted]) -> Result<(), SendError> {
+        let mut outcome = self.post(ruler, tenant, alerts).await;
+        // Alertmanager rejects names in other scripts before version 0.27, and in its classic mode.
+        if outcome.as_ref().is_err_and(|error| error.is_rejection) {
+            let in_ascii = Vec::from_iter(alerts.iter().map(Posted::in_ascii));
+            if in_ascii != alerts {
+                outcome = self.post(ruler, tenant, &in_ascii).await;
+            }
+        }
+        match outcome {
+            Ok(()) => ruler.counters.sent_alerts.fetch_add(alerts.len() as u64, Relaxed),
+            Err(_) => ruler.counters.send_failures.fetch_add(1, Relaxed),
+        };
+        outcome
+    }
+
+    async fn post(&self, ruler: &Ruler, tenant: &str, alerts: &[Posted]) -> Result<(), SendError> {
         let mut request = self.http.post(self.url.clone()).header(TENANT_HEADER, tenant).json(alerts);
         if let Some(token) = &self.token {
             request = request.bearer_auth(token.expose());
         }
-        let error = match request.send().await {
-            Ok(response) if response.status().is_success() => {
-                counters.sent_alerts.fetch_add(alerts.len() as u64, Relaxed);
-                return Ok(());
-            }
-            Ok(mut response) => {
-                let status = response.status();
-                let body = response.chunk().await.ok().flatten().unwrap_or_default();
-                let is_rejection = status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
-                SendError {
-                    message: format!("{status}: {:.300}", String::from_utf8_lossy(&body).trim()),
-                    is_rejection,
-                }
-            }
-            Err(error) => SendError { message: error_chain(&error.without_url()), is_rejection: false },
-        };
-        counters.send_failures.fetch_add(1, Relaxed);
-        Err(error)
+        let mut response = request.send().await.map_err(|error| SendError {
+            message: error_chain(&error.without_url()),
+            is_rejection: false,
+            retry_after: Duration::ZERO,
+        })?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let retry_after = retry_after(response.headers(), ruler.now_ms());
+        let body = response.chunk().await.ok().flatten().unwrap_or_default();
+        Err(SendError {
+            message: format!("{status}: {:.300}", String::from_utf8_lossy(&body).trim()),
+            is_rejection: status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS,
+            retry_after,
+        })
     }
 }
 
-/// The last attempt to send the alerts of a group.
+/// An alert in a request.
+#[derive(Clone, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Posted {
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+    starts_at: String,
+    ends_at: String,
+    #[serde(rename = "generatorURL", skip_serializing_if = "Option::is_none")]
+    generator_url: Option<String>,
+}
+
+impl Posted {
+    fn in_ascii(&self) -> Self {
+        Posted {
+            labels: ascii_names(&self.labels),
+            annotations: ascii_names(&self.annotations),
+            ..self.clone()
+        }
+    }
+}
+
+/// The attempts to send the alerts of a group.
+#[derive(Default)]
 struct Delivery {
-    /// The [`Snapshot::sequence`] of the state; `None` if the attempt must be repeated.
+    announcements: Announcements,
+    /// The [`Snapshot::sequence`] of the last attempt's state; `None` if the attempt must be repeated.
     sequence: Option<u64>,
-    time: Instant,
+    time: Option<Instant>,
+    /// The searches whose clues that attempt lacked.
+    awaited: Vec<Arc<ClueSearch>>,
     error: Option<String>,
+}
+
+impl Delivery {
+    fn is_current(&self, snapshot: &Snapshot, resend_interval: Duration) -> bool {
+        self.sequence == Some(snapshot.sequence)
+            && self.time.is_some_and(|time| time.elapsed() < resend_interval)
+            && !self.awaited.iter().any(|search| search.has_ended())
+    }
 }
 
 impl Ruler {
     /// Sends the alerts of the owned groups after each evaluation, and at least once per `rules.resend_interval`.
-    pub(super) async fn notify(&self, alertmanager: &Alertmanager) {
+    pub(super) async fn notify(self: &Arc<Self>, alertmanager: &Alertmanager) {
         let mut states = self.states.subscribe();
         let mut deliveries = BTreeMap::<GroupId, Delivery>::new();
         let mut backoff = RETRY_BACKOFF;
         let mut was_failing = false;
         loop {
-            if self.send_due(alertmanager, &mut deliveries).await {
+            if let Err(retry_after) = self.send_due(alertmanager, &mut deliveries).await {
+                // After a longer pause, the alerts could expire.
+                let retry_after = retry_after.min(self.config.resend_interval);
+                sleep(backoff.next_delay(&self.env.random).max(retry_after)).await;
+            } else {
                 backoff.reset();
                 sleep(SCAN_INTERVAL_MIN).await;
                 _ = timeout(SCAN_INTERVAL_MAX, states.changed()).await;
-            } else {
-                sleep(backoff.next_delay(&self.env.random)).await;
             }
             let error = deliveries.values().find_map(|delivery| delivery.error.as_ref());
             match (error, std::mem::replace(&mut was_failing, error.is_some())) {
@@ -135,61 +187,71 @@ impl Ruler {
         }
     }
 
-    /// Sends the groups that are due, the longest waiting first. Returns false as soon as Alertmanager is unavailable.
+    /// Sends the groups that are due, the longest waiting first. As soon as Alertmanager is unavailable, fails with its
+    /// `Retry-After`.
     async fn send_due(
-        &self,
+        self: &Arc<Self>,
         alertmanager: &Alertmanager,
         deliveries: &mut BTreeMap<GroupId, Delivery>,
-    ) -> bool {
+    ) -> Result<(), Duration> {
         let catalog = self.catalog();
         deliveries.retain(|id, _| catalog.groups.contains_key(id) && self.owns(id));
+        self.await_clues(&catalog, deliveries).await;
         let mut groups = Vec::from_iter(&catalog.groups);
-        groups.sort_by_cached_key(|(id, _)| deliveries.get(id).map(|delivery| delivery.time));
+        groups.sort_by_cached_key(|(id, _)| deliveries.get(id).and_then(|delivery| delivery.time));
         for (id, group) in groups {
-            let snapshot = self.states.borrow().get(id);
-            let Some(snapshot) = snapshot.filter(|_| self.owns(id)) else { continue };
-            let is_current = |last: &Delivery| {
-                last.sequence == Some(snapshot.sequence) && last.time.elapsed() < self.config.resend_interval
-            };
-            if deliveries.get(id).is_some_and(is_current) {
-                continue;
-            }
-            let error = self.send_group(alertmanager, group, &snapshot).await.err();
-            let sequence = error.as_ref().is_none_or(|error| error.is_rejection).then_some(snapshot.sequence);
-            deliveries.insert(
-                id.clone(),
-                Delivery { sequence, time: Instant::now(), error: error.map(|error| error.message) },
-            );
-            if sequence.is_none() {
-                return false;
+            let Some(snapshot) = self.due_state(id, deliveries) else { continue };
+            let delivery = deliveries.entry(id.clone()).or_default();
+            let announcements = delivery.announcements.update(self, group, &snapshot);
+            delivery.awaited = delivery.announcements.running_searches();
+            let posted = |of: &Announcement| self.posted(&id.tenant, of, delivery.announcements.search(of));
+            let alerts = Vec::from_iter(announcements.iter().map(posted));
+
+            let error = self.send_group(alertmanager, &id.tenant, &alerts).await.err();
+            let pause = error.as_ref().filter(|error| !error.is_rejection).map(|error| error.retry_after);
+            delivery.sequence = pause.is_none().then_some(snapshot.sequence);
+            delivery.time = Some(Instant::now());
+            delivery.error = error.map(|error| error.message);
+            pause.map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the state of a group if this front must send it now.
+    fn due_state(&self, id: &GroupId, deliveries: &BTreeMap<GroupId, Delivery>) -> Option<Arc<Snapshot>> {
+        let snapshot = self.states.borrow().get(id)?;
+        let is_current =
+            deliveries.get(id).is_some_and(|of| of.is_current(&snapshot, self.config.resend_interval));
+        (!is_current && self.owns(id)).then_some(snapshot)
+    }
+
+    /// Gives new alerts a moment to get their clues, because a paging service shows only the first notification.
+    async fn await_clues(self: &Arc<Self>, catalog: &Catalog, deliveries: &mut BTreeMap<GroupId, Delivery>) {
+        let mut searches = Vec::new();
+        let mut delay = CLUES_DELAY_MAX;
+        for (id, group) in &catalog.groups {
+            // An alert that begins and ends during the wait would never be sent as firing.
+            delay = delay.min(Duration::from_millis(self.interval_ms(group) as u64 / 4));
+            if let Some(snapshot) = self.due_state(id, deliveries) {
+                let announcements = &mut deliveries.entry(id.clone()).or_default().announcements;
+                announcements.update(self, group, &snapshot);
+                searches.extend(announcements.running_searches());
             }
         }
-        true
+        for search in searches {
+            search.wait(delay).await;
+        }
     }
 
     async fn send_group(
         &self,
         alertmanager: &Alertmanager,
-        group: &Group,
-        snapshot: &Snapshot,
+        tenant: &str,
+        alerts: &[Posted],
     ) -> Result<(), SendError> {
-        let tenant = &snapshot.id.tenant;
-        let mut alerts = BTreeMap::<&Labels, (&Rule, &Alert)>::new();
-        for (key, rule) in group.keyed_rules() {
-            let Some(state) = snapshot.state.rules.get(&key) else { continue };
-            for (labels, alert) in state.notifications(snapshot.is_own) {
-                // If two rules produce the same alert, the firing one wins.
-                if alert.resolved_at_ms.is_none() || !alerts.contains_key(labels) {
-                    alerts.insert(labels, (rule, alert));
-                }
-            }
-        }
         let mut outcome = Ok(());
-        for batch in Vec::from_iter(alerts).chunks(ALERTS_PER_REQUEST) {
-            let body = Vec::from_iter(
-                batch.iter().map(|(labels, (rule, alert))| self.notification(tenant, rule, labels, alert)),
-            );
-            match alertmanager.post(tenant, &body, &self.counters).await {
+        for batch in alerts.chunks(ALERTS_PER_REQUEST) {
+            match alertmanager.send(self, tenant, batch).await {
                 Err(error) if error.is_rejection => outcome = Err(error),
                 other => other?,
             }
@@ -197,34 +259,17 @@ impl Ruler {
         outcome
     }
 
-    fn notification(&self, tenant: &str, rule: &Rule, labels: &Labels, alert: &Alert) -> Value {
+    fn posted(&self, tenant: &str, announcement: &Announcement<'_>, search: Option<&ClueSearch>) -> Posted {
+        let Announcement { rule, labels, alert } = announcement;
         let expiry_ms = self.now_ms() + VALIDITY_INTERVALS * self.config.resend_interval.as_millis() as i64;
-        let mut notification = json!({
-            "labels": self.outgoing_labels(tenant, labels),
-            "annotations": legacy_names(alert.annotations.iter()),
-            "startsAt": timestamp(alert.fired_at_ms.unwrap_or(alert.active_at_ms)),
-            "endsAt": timestamp(alert.resolved_at_ms.unwrap_or(expiry_ms)),
-        });
-        if let Some(url) = self.links(tenant, "").query(rule.language, &rule.expression, &[]) {
-            notification["generatorURL"] = url.into();
+        let links = self.links(tenant, "");
+        let evidence = search.map(|search| search.evidence(&links)).unwrap_or_default();
+        Posted {
+            labels: self.outgoing_labels(tenant, labels),
+            annotations: annotations_with(&alert.annotations, &evidence),
+            starts_at: timestamp(alert.fired_at_ms.unwrap_or(alert.active_at_ms)),
+            ends_at: timestamp(alert.resolved_at_ms.unwrap_or(expiry_ms)),
+            generator_url: links.query(rule.language, &rule.expression, &[]),
         }
-        notification
     }
-
-    /// Returns the labels with which an alert leaves the cluster.
-    pub(super) fn outgoing_labels(&self, tenant: &str, labels: &Labels) -> BTreeMap<String, String> {
-        let tenant = [(TENANT_LABEL, unless_default(tenant))];
-        let mut labels = legacy_names(self.external.labels.iter().chain(labels.iter()).chain(tenant));
-        labels.retain(|_, value| !value.is_empty());
-        labels
-    }
-}
-
-/// Replaces the characters that Alertmanager before 0.27 rejects in names. If names repeat, the last value wins.
-pub(super) fn legacy_names<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
-    let legacy = |name: &str| {
-        let prefix = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
-        prefix.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
-    };
-    pairs.map(|(name, value)| (legacy(name), value.to_owned())).collect()
 }

@@ -4,63 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use oteld_api::analysis::{Clues, Symptom};
-use oteld_columnar::model::Tenant;
-use oteld_env::Priority;
+use futures_util::{StreamExt, stream};
 use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
-use oteld_rules::notification::{Destination, Entry, Episode, Message, Stage};
+use oteld_rules::notification::{Destination, Entry, Message, Route, Stage};
 use oteld_rules::{AlertState, Language, SLO_LABEL};
-use parking_lot::Mutex;
-use tokio::sync::OnceCell;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::render::{Evidence, Linked, Notification, NotifiedAlert};
-use super::transport::DeliveryError;
-use crate::alerting::ruler::links::Links;
-use crate::alerting::ruler::scheduler::Queue;
-use crate::alerting::ruler::{Ruler, timestamp};
-use crate::read::api::clues::{convert_symptom, find_clues};
-use crate::tenancy::TenantView;
+use super::clues::{CLUES_DELAY_MAX, latest_subjects, subject_of};
+use super::names::{Pairs, portable_names};
+use super::render::{Evidence, Notification, NotifiedAlert};
+use super::transport::{CONNECTIONS_MAX, DeliveryError};
+use crate::alerting::ruler::links::{Links, unless_default};
+use crate::alerting::ruler::{Ruler, TENANT_LABEL};
 
-/// A notification is late by at most this much because of its clues.
-const CLUES_TIMEOUT: Duration = Duration::from_secs(10);
-/// Clues are shared by the destinations and attempts of this period.
-const CLUES_VALIDITY: Duration = Duration::from_secs(60);
-/// A message has clues for this many services or operations.
-const CLUE_SUBJECTS_MAX: usize = 3;
-/// The clues are about the last 15 minutes, but about no more than 5 minutes before the alert fired.
-const WINDOW_MS_MAX: i64 = 15 * 60_000;
-const LEAD_MS: i64 = 5 * 60_000;
-
-/// The recent clues by tenant and subject.
-#[derive(Default)]
-pub(in crate::alerting::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<CachedClues>>>);
-
-struct CachedClues {
-    created: Instant,
-    /// The revision of the tombstones at that time. Clues quote rows.
-    deletions: u64,
-    found: OnceCell<FoundClues>,
-}
-
-#[derive(Clone)]
-struct FoundClues {
-    clues: Clues,
-    /// The examined time, in the form of the console's parameter `range`.
-    range: String,
-}
-
-impl ClueCache {
-    fn entry(&self, tenant: &str, subject: &Subject, deletions: u64) -> Arc<CachedClues> {
-        let mut entries = self.0.lock();
-        entries.retain(|_, entry| entry.created.elapsed() < CLUES_VALIDITY && entry.deletions == deletions);
-        let new = || Arc::new(CachedClues { created: Instant::now(), deletions, found: OnceCell::new() });
-        entries.entry((tenant.to_owned(), subject.clone())).or_insert_with(new).clone()
-    }
-}
+/// The caller of a test waits for its outcome, by default for 30 s.
+const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// What the rules currently say about the alerts of one name.
 #[derive(Default)]
@@ -70,19 +30,9 @@ struct Current {
     firing: BTreeMap<Labels, (Labels, (Language, String))>,
 }
 
-/// Returns what the clues of an alert must explain.
-fn subject_of(Episode { labels, annotations, .. }: &Episode) -> Subject {
-    let label = |name| Some(labels.get(name).to_owned()).filter(|value| !value.is_empty());
-    let Some(service) = label("service_name").or_else(|| label("service")) else {
-        return Subject::default();
-    };
-    let symptom = Symptom::named(annotations.get(Symptom::ANNOTATION)).map(convert_symptom);
-    Subject { service: Some(service), operation: label("span_name"), symptom }
-}
-
 impl Ruler {
     pub(super) async fn compose(
-        &self,
+        self: &Arc<Self>,
         tenant: &str,
         name: &str,
         destination: &Destination,
@@ -101,6 +51,7 @@ impl Ruler {
                 query.and_then(|(language, text)| links.query(*language, text, &[]))
             };
             let fingerprint = xxh3_64_with_seed(tenant.as_bytes(), key.fingerprint);
+            let clues = evidence.get(&subject_of(&episode.labels, &episode.annotations));
             NotifiedAlert {
                 id: xxh3_64_with_seed(&key.started_at_ms.to_le_bytes(), fingerprint),
                 fingerprint,
@@ -110,7 +61,8 @@ impl Ruler {
                 started_at_ms: key.started_at_ms,
                 ended_at_ms: episode.ended_at_ms,
                 source_url,
-                evidence: evidence.get(&subject_of(episode)).filter(|_| firing.is_some()).cloned(),
+                is_erased: episode.is_erased,
+                evidence: clues.filter(|_| firing.is_some()).cloned().unwrap_or_default(),
             }
         };
         let selector = format!("{{alertname={}}}", serde_json::Value::from(&*message.name));
@@ -126,16 +78,35 @@ impl Ruler {
         }
     }
 
-    /// Sends a message about a fictitious alert, and does not retry it.
+    /// Sends a message about a fictitious alert to each recipient, and records the outcomes. It is not retried.
     ///
     /// # Errors
-    /// If the destination does not accept it.
+    /// If a recipient does not accept it.
     pub(crate) async fn send_test(
         &self,
         tenant: &str,
         name: &str,
-        destination: &Destination,
+        route: &Route,
     ) -> Result<(), DeliveryError> {
+        let notification = &self.test_notification(tenant, name, &route.destination);
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        let attempts = Vec::from_iter(route.recipients.iter().map(|recipient| async move {
+            let attempt = self.transport.send(&route.destination.channel, recipient, notification);
+            let outcome =
+                timeout_at(deadline, attempt).await.unwrap_or(Err(DeliveryError::Timeout(TEST_TIMEOUT)));
+            let cause = outcome.err().map(|error| error.to_string());
+            self.change_ledger(tenant, |ledger| match &cause {
+                None => ledger.record_success(recipient, self.now_ms()),
+                Some(cause) => ledger.record_failure(recipient, cause, self.now_ms()),
+            });
+            cause.map(|cause| recipient.describe(&cause))
+        }));
+        let outcomes: Vec<_> = stream::iter(attempts).buffered(CONNECTIONS_MAX).collect().await;
+        let causes = Vec::from_iter(outcomes.into_iter().flatten());
+        if causes.is_empty() { Ok(()) } else { Err(DeliveryError::failed(causes.join("; "))) }
+    }
+
+    fn test_notification(&self, tenant: &str, name: &str, destination: &Destination) -> Notification {
         const NAME: &str = "TestNotification";
         let links = self.links(tenant, &destination.options.external_url);
         let id = self.random_id();
@@ -151,9 +122,10 @@ impl Ruler {
             started_at_ms: self.now_ms(),
             ended_at_ms: None,
             source_url: None,
-            evidence: None,
+            is_erased: false,
+            evidence: Evidence::new(),
         };
-        let notification = Notification {
+        Notification {
             id,
             tenant: tenant.to_owned(),
             destination: name.to_owned(),
@@ -162,8 +134,16 @@ impl Ruler {
             external_url: links.base().to_owned(),
             alerts_url: links.page("alerts", &[]),
             silence_url: None,
-        };
-        self.transport.send(&destination.channel, &notification).await
+        }
+    }
+
+    /// Returns the labels with which an alert leaves the cluster.
+    pub(in crate::alerting::ruler) fn outgoing_labels(&self, tenant: &str, labels: &Labels) -> Pairs {
+        let mut outgoing = portable_names(&self.external.labels);
+        outgoing.extend(portable_names(labels));
+        outgoing.insert(TENANT_LABEL.to_owned(), unless_default(tenant).to_owned());
+        outgoing.retain(|_, value| !value.is_empty());
+        outgoing
     }
 
     fn current(&self, tenant: &str, name: &str) -> Current {
@@ -184,94 +164,24 @@ impl Ruler {
     }
 
     /// Returns the evidence for the alerts that began last.
-    async fn evidence(&self, tenant: &str, message: &Message, links: &Links) -> BTreeMap<Subject, Evidence> {
-        let mut subjects = BTreeMap::new();
-        for entry in message.entries.iter().rev().filter(|entry| entry.episode.ended_at_ms.is_none()) {
-            if subjects.len() < CLUE_SUBJECTS_MAX {
-                subjects.entry(subject_of(&entry.episode)).or_insert(entry.key.started_at_ms);
-            }
-        }
-        let mut searches = Vec::new();
-        for (subject, fired_at_ms) in &subjects {
-            searches.push(self.cached_clues(tenant, subject, *fired_at_ms));
-        }
-        let found = join_all(searches).await;
+    async fn evidence(
+        self: &Arc<Self>,
+        tenant: &str,
+        message: &Message,
+        links: &Links,
+    ) -> BTreeMap<Subject, Evidence> {
+        let open = message.entries.iter().filter(|entry| entry.episode.ended_at_ms.is_none());
+        let alerts =
+            open.map(|of| (of.key.started_at_ms, subject_of(&of.episode.labels, &of.episode.annotations)));
+        let subjects = latest_subjects(alerts.collect());
+        let searches = Vec::from_iter(
+            subjects.iter().map(|(subject, fired_ms)| self.clue_search(tenant, subject, *fired_ms)),
+        );
         let mut evidence = BTreeMap::new();
-        for (subject, found) in subjects.into_keys().zip(found) {
-            let clues = linked(found, subject.service.as_deref(), links);
-            evidence.insert(subject, clues);
+        for (subject, search) in subjects.into_keys().zip(searches) {
+            search.wait(CLUES_DELAY_MAX).await;
+            evidence.insert(subject, search.evidence(links));
         }
         evidence
-    }
-
-    async fn cached_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
-        let entry = self.clues.entry(tenant, subject, self.local.view.state().tombstones.version.revision);
-        entry.found.get_or_init(|| self.search_clues(tenant, subject, fired_at_ms)).await.clone()
-    }
-
-    async fn search_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
-        let now_ms = self.now_ms();
-        let start_ms = (fired_at_ms.min(now_ms) - LEAD_MS).max(now_ms - WINDOW_MS_MAX);
-        let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
-        let started = Instant::now();
-        let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
-        let queue = Queue { tenant: tenant.to_owned(), is_console: false };
-        let clues = match timeout(CLUES_TIMEOUT, self.scheduler.acquire(&queue)).await {
-            Ok(_permit) => {
-                let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
-                let tenant = TenantView::whole(Tenant::new(tenant));
-                let search = Box::pin(find_clues(&self.data.read, &tenant, subject, window, time_left));
-                Priority::Query.scope(search).await.unwrap_or_else(|error| failed(error.message))
-            }
-            Err(_) => failed("the front is busy with the queries of rules".to_owned()),
-        };
-        FoundClues { clues, range: format!("{}/{}", timestamp(start_ms), timestamp(now_ms)) }
-    }
-}
-
-/// Adds a link to each clue.
-fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, links: &Links) -> Evidence {
-    let Clues { service, cause, traits, spans_query, trace, log, warnings } = clues;
-    let range = ("range", range.as_str());
-    let mut clues = Vec::new();
-    if let Some(text) = cause {
-        // Nothing ties an anomaly to an alert that names no service.
-        let (key, title) = match asked_service {
-            Some(_) => ("cause", "Likely cause"),
-            None => ("anomaly", "Anomaly at the same time"),
-        };
-        let service = asked_service.or(service.as_deref()).unwrap_or("");
-        clues.push(Linked { key, title, text, url: links.page("services", &[("service", service), range]) });
-    }
-    if !traits.is_empty() {
-        let url = spans_query.and_then(|query| links.query(Language::TraceQl, &query, &[range]));
-        clues.push(Linked { key: "traits", title: "Affected spans", text: traits.join("; "), url });
-    }
-    if let Some(trace) = trace {
-        let title = if trace.is_failed { "Failed trace" } else { "Slow trace" };
-        let url = links.page(&format!("traces/{}", trace.trace_id), &[]);
-        clues.push(Linked { key: "trace", title, text: trace.trace_id, url });
-    }
-    if let Some(log) = log {
-        let url = links.query(Language::LogQl, &log.query, &[range]);
-        clues.push(Linked { key: "log", title: "Log line", text: log.line, url });
-    }
-    if let Some(text) = warnings.into_iter().next().filter(|_| asked_service.is_some()) {
-        clues.push(Linked { key: "clues_warning", title: "Clues may be missing", text, url: None });
-    }
-    clues
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_anomaly_is_a_cause_only_for_an_alert_of_a_service() {
-        for (service, expected) in [(Some("shop"), "cause"), (None, "anomaly")] {
-            let clues = Clues { cause: Some("shop: 100 failed spans".to_owned()), ..Clues::default() };
-            let evidence = linked(FoundClues { clues, range: String::new() }, service, &Links::default());
-            assert_eq!(Vec::from_iter(evidence.iter().map(|clue| clue.key)), [expected]);
-        }
     }
 }

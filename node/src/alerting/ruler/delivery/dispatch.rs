@@ -1,20 +1,21 @@
-//! Finds the messages that are due in the tenants that this front owns, and sends one at a time to each destination.
+//! Finds the messages that are due in the tenants that this front owns, and sends one at a time to each recipient.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use oteld_env::Backoff;
+use oteld_cluster::state::AlertingItem;
+use oteld_env::{Backoff, Random};
 use oteld_rules::RuleKind;
 use oteld_rules::notification::{Message, Observer, RuleOutcome};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::transport::DeliveryError;
+use super::transport::{CONNECTIONS_MAX, request_interval};
 use crate::alerting::ruler::{Catalog, Ruler};
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,23 +23,34 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
-/// A destination, by the names of its tenant and itself.
+/// A recipient, by the names of its tenant and its destination, and its own id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Recipient {
+struct LaneId {
     tenant: String,
     destination: String,
+    recipient: u64,
 }
 
-/// The messages that one destination should get now.
+/// The messages that one recipient should get now.
 struct Due {
-    recipient: Recipient,
+    id: LaneId,
     catalog: Arc<Catalog>,
     /// Sorted by the name of their alerts.
     messages: Vec<Message>,
 }
 
-/// The attempts to reach one destination.
+/// The end of an attempt.
+#[derive(Default)]
+struct Outcome {
+    is_delivered: bool,
+    /// The time for which the receiver wants no request.
+    pause: Duration,
+}
+
+/// The attempts to reach one recipient.
 struct Lane {
+    /// The stored form of the destination. Its next version need not wait for the failures of this one.
+    destination: Option<AlertingItem>,
     is_busy: bool,
     backoff: Backoff,
     not_before: Instant,
@@ -47,13 +59,25 @@ struct Lane {
 }
 
 impl Lane {
-    fn new() -> Self {
-        Lane { is_busy: false, backoff: RETRY_BACKOFF, not_before: Instant::now(), last_name: String::new() }
+    fn new(destination: Option<&AlertingItem>) -> Self {
+        Lane {
+            destination: destination.cloned(),
+            is_busy: false,
+            backoff: RETRY_BACKOFF,
+            not_before: Instant::now(),
+            last_name: String::new(),
+        }
     }
 
     /// Selects the message to send now, and marks the lane as busy.
-    fn begin(&mut self, messages: Vec<Message>) -> Option<Message> {
-        if self.is_busy || Instant::now() < self.not_before {
+    fn begin(&mut self, destination: Option<&AlertingItem>, messages: Vec<Message>) -> Option<Message> {
+        if self.is_busy {
+            return None;
+        }
+        if self.destination.as_ref() != destination {
+            *self = Lane::new(destination);
+        }
+        if Instant::now() < self.not_before {
             return None;
         }
         let next = messages.iter().position(|message| message.name > self.last_name).unwrap_or(0);
@@ -62,6 +86,22 @@ impl Lane {
         self.last_name.clone_from(&message.name);
         Some(message)
     }
+
+    fn end(&mut self, Outcome { is_delivered, mut pause }: Outcome, random: &Random) {
+        if is_delivered {
+            self.backoff.reset();
+        } else {
+            pause = pause.max(self.backoff.next_delay(random));
+        }
+        self.is_busy = false;
+        self.not_before = Instant::now() + pause;
+    }
+}
+
+/// Counts the attempts that are under way for the destination of `id`.
+fn busy_count(lanes: &BTreeMap<LaneId, Lane>, id: &LaneId) -> usize {
+    let siblings = LaneId { recipient: 0, ..id.clone() }..=LaneId { recipient: u64::MAX, ..id.clone() };
+    lanes.range(siblings).filter(|(_, lane)| lane.is_busy).count()
 }
 
 impl Ruler {
@@ -77,19 +117,26 @@ impl Ruler {
 
     async fn dispatch(self: &Arc<Self>) {
         let mut observers = BTreeMap::new();
-        let mut lanes = BTreeMap::<Recipient, Lane>::new();
+        let mut lanes = BTreeMap::<LaneId, Lane>::new();
         let mut attempts = FuturesUnordered::new();
         loop {
             // No attempt ends between the scan and the start of the next, which would repeat its message.
             let ruler = self.clone();
-            let due;
+            let mut due;
             (due, observers) = self.env.tasks.blocking(move || (ruler.scan(&mut observers), observers)).await;
-            lanes.retain(|recipient, lane| lane.is_busy || due.iter().any(|due| due.recipient == *recipient));
-            for Due { recipient, catalog, messages } in due {
-                if let Some(message) =
-                    lanes.entry(recipient.clone()).or_insert_with(Lane::new).begin(messages)
-                {
-                    attempts.push(self.attempt(recipient, catalog, message));
+            let due_ids = BTreeSet::from_iter(due.iter().map(|due| &due.id));
+            lanes.retain(|id, lane| lane.is_busy || Instant::now() < lane.not_before || due_ids.contains(id));
+            // The recipients of a destination take turns.
+            due.sort_by_key(|due| lanes.get(&due.id).map(|lane| lane.not_before));
+            for Due { id, catalog, messages } in due {
+                let destination = catalog.destination(&id.tenant, &id.destination);
+                let has_connection = busy_count(&lanes, &id) < CONNECTIONS_MAX;
+                let lane = lanes.entry(id.clone()).or_insert_with(|| Lane::new(destination));
+                if has_connection && let Some(message) = lane.begin(destination, messages) {
+                    attempts.push(async move {
+                        let outcome = self.attempt(&id, &catalog, &message).await;
+                        (id, outcome)
+                    });
                 }
             }
 
@@ -97,14 +144,8 @@ impl Ruler {
             loop {
                 tokio::select! {
                     biased;
-                    Some((recipient, is_delivered)) = attempts.next() => {
-                        let lane = lanes.entry(recipient).or_insert_with(Lane::new);
-                        lane.is_busy = false;
-                        if is_delivered {
-                            lane.backoff.reset();
-                        } else {
-                            lane.not_before = Instant::now() + lane.backoff.next_delay(&self.env.random);
-                        }
+                    Some((id, outcome)) = attempts.next() => {
+                        lanes.get_mut(&id).expect("a busy lane is retained").end(outcome, &self.env.random);
                     }
                     () = &mut pause => break,
                 }
@@ -139,61 +180,62 @@ impl Ruler {
 
             let known = self.ledgers.borrow().get(tenant);
             for (name, route) in &policy.routes {
-                let messages = known.ledger.due(route, policy, now_ms);
-                let recipient = Recipient { tenant: tenant.clone(), destination: name.clone() };
-                due.extend((!messages.is_empty()).then(|| Due {
-                    recipient,
-                    catalog: catalog.clone(),
-                    messages,
-                }));
+                for recipient in &route.recipients {
+                    let messages = known.ledger.due(route, recipient, policy, now_ms);
+                    let id =
+                        LaneId { tenant: tenant.clone(), destination: name.clone(), recipient: recipient.id };
+                    due.extend((!messages.is_empty()).then(|| Due {
+                        id,
+                        catalog: catalog.clone(),
+                        messages,
+                    }));
+                }
             }
         }
         due
     }
 
-    /// Sends a message once, and records the outcome in the ledger. Returns whether it was delivered.
-    async fn attempt(
-        self: &Arc<Self>,
-        recipient: Recipient,
-        catalog: Arc<Catalog>,
-        message: Message,
-    ) -> (Recipient, bool) {
-        let Recipient { tenant, destination } = &recipient;
+    /// Sends a message once, and records the outcome in the ledger.
+    async fn attempt(self: &Arc<Self>, id: &LaneId, catalog: &Catalog, message: &Message) -> Outcome {
+        let LaneId { tenant, destination, .. } = id;
+        let recipient = &message.recipient;
         let sequence = self.ledgers.borrow().sequence;
         _ = timeout(SAVE_TIMEOUT, self.saved_ledgers.subscribe().wait_for(|saved| *saved >= sequence)).await;
 
         let policy = catalog.policy(tenant);
         let route = &policy.routes[destination];
-        let notification = self.compose(tenant, destination, &route.destination, &message).await;
-        // Gathering the evidence can take seconds, in which the destination may have been removed or replaced.
-        let current = self.catalog_at(self.local.view.state().changed_at).await;
-        if current.destination(tenant, destination) != catalog.destination(tenant, destination) {
-            return (recipient, false);
-        }
-        let outcome = self.transport.send(&route.destination.channel, &notification).await;
-        let was_failing = self.ledgers.borrow().get(tenant).ledger.failure(message.destination).is_some();
-        let is_delivered = matches!(outcome, Ok(()) | Err(DeliveryError::Partial(_)));
+        let channel = &route.destination.channel;
+        let notification = self.compose(tenant, destination, &route.destination, message).await;
+        // Gathering the evidence can take seconds and a mail server minutes, in which the destination may be removed or replaced.
+        self.catalog_at(self.local.view.state().changed_at).await;
+        let mut catalogs = self.catalog.subscribe();
+        let stored = catalog.destination(tenant, destination);
+        let outcome = tokio::select! {
+            biased;
+            _ = catalogs.wait_for(|of| of.destination(tenant, destination) != stored) => return Outcome::default(),
+            outcome = self.transport.send(channel, recipient, &notification) => outcome,
+        };
+
+        let was_failing = self.ledgers.borrow().get(tenant).ledger.failure(recipient).is_some();
         let now_ms = self.now_ms();
-        if is_delivered {
+        let Err(error) = outcome else {
             self.counters.notifications.fetch_add(1, Relaxed);
-            self.change_ledger(tenant, |ledger| ledger.record_delivery(&message, now_ms));
-        }
-        match outcome {
-            Ok(()) if was_failing => {
-                info!(tenant, destination, "the destination accepts notifications again")
+            self.change_ledger(tenant, |ledger| ledger.record_delivery(route, message, now_ms));
+            if was_failing {
+                info!(
+                    tenant,
+                    destination,
+                    address = recipient.address,
+                    "the destination accepts notifications again"
+                );
             }
-            Ok(()) => {}
-            Err(error) => {
-                self.counters.notification_failures.fetch_add(1, Relaxed);
-                let cause = error.to_string();
-                self.change_ledger(tenant, |ledger| {
-                    ledger.record_failure(message.destination, &cause, now_ms)
-                });
-                if !was_failing {
-                    warn!(tenant, destination, %error, is_retried = !is_delivered, "cannot send a notification");
-                }
-            }
+            return Outcome { is_delivered: true, pause: request_interval(channel) };
+        };
+        self.counters.notification_failures.fetch_add(1, Relaxed);
+        self.change_ledger(tenant, |ledger| ledger.record_failure(recipient, &error.to_string(), now_ms));
+        if !was_failing {
+            warn!(tenant, destination, address = recipient.address, %error, "cannot send a notification; retrying");
         }
-        (recipient, is_delivered)
+        Outcome { is_delivered: false, pause: request_interval(channel).max(error.retry_after()) }
     }
 }

@@ -1,15 +1,24 @@
 //! Sends notifications to the destinations of tenants (`docs/design/alerts.md`).
 //!
-//! One front owns each tenant. It updates the tenant's ledger from the states of the rules (`dispatch`), adds clues and links to
-//! the messages that are due (`compose`), formats them (`render`) and sends them (`transport`). Every front copies all ledgers,
-//! and saves them (`ledgers`).
+//! One front owns each tenant. It updates the tenant's ledger from the states of the rules (`dispatch`), adds `clues` and links to
+//! the messages that are due (`compose`), formats them (`render`, `chat`, `pagerduty`, `body_template`) and sends them
+//! (`transport`, `mail`). Every front copies all ledgers, and saves them (`ledgers`).
 
 mod ledgers;
 mod dispatch;
+mod clues;
 mod compose;
+mod names;
 mod render;
+mod chat;
+mod pagerduty;
+mod body_template;
 mod transport;
+mod mail;
 
-pub(super) use self::compose::ClueCache;
+pub(super) use self::clues::{ClueCache, ClueSearch, latest_subjects, subject_of};
 pub(super) use self::ledgers::{LedgerTable, TenantLedger};
+pub(super) use self::names::ascii_names;
+pub(super) use self::render::annotations_with;
+pub(super) use self::transport::retry_after;
 pub(crate) use self::transport::{Transport, kind_of, target_of};

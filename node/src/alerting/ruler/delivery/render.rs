@@ -1,23 +1,24 @@
-//! Formats a notification as Alertmanager's webhook payload, as a Slack message and as the text of an email.
-
-use std::collections::BTreeMap;
+//! A notification, its form as Alertmanager's webhook payload, and the lines that describe it to people.
 
 use oteld_query::promql::Labels;
 use oteld_rules::notification::Stage;
+use reqwest::Url;
 use serde_json::{Value, json};
 
-use crate::alerting::ruler::notify::legacy_names;
+use super::names::{Pairs, portable_names};
 use crate::alerting::ruler::{TENANT_LABEL, timestamp};
 
 /// The number of alerts that a message for people describes. It only counts the others.
 const DESCRIBED_ALERTS_MAX: usize = 10;
+const LINES_MAX: usize = 200;
 /// Longer annotations and labels are cut in a message for people.
 const TEXT_CHARACTERS_MAX: usize = 500;
+/// A message of limited size omits longer links.
+const LINK_BYTES_MAX: usize = 2000;
 /// Go's zero time, which Alertmanager sends as the end of a firing alert.
 const NO_END: &str = "0001-01-01T00:00:00Z";
 
-type Pairs = BTreeMap<String, String>;
-
+#[derive(Clone)]
 pub(super) struct Notification {
     pub id: u64,
     pub tenant: String,
@@ -31,6 +32,7 @@ pub(super) struct Notification {
     pub silence_url: Option<String>,
 }
 
+#[derive(Clone)]
 pub(super) struct NotifiedAlert {
     /// Identifies the episode, and `fingerprint` its labels.
     pub id: u64,
@@ -41,25 +43,57 @@ pub(super) struct NotifiedAlert {
     pub started_at_ms: i64,
     pub ended_at_ms: Option<i64>,
     pub source_url: Option<String>,
-    pub evidence: Option<Evidence>,
+    /// Whether a deletion has left it only its name.
+    pub is_erased: bool,
+    pub evidence: Evidence,
 }
 
-pub(super) type Evidence = Vec<Linked>;
+pub(in crate::alerting::ruler) type Evidence = Vec<Linked>;
 
 /// A clue. In a webhook, it becomes the annotations `oteld_KEY` and `oteld_KEY_url`.
 #[derive(Clone, PartialEq)]
-pub(super) struct Linked {
+pub(in crate::alerting::ruler) struct Linked {
     pub key: &'static str,
     pub title: &'static str,
     pub text: String,
     pub url: Option<String>,
 }
 
-/// A line of a message for people.
-struct Line {
-    text: String,
+/// A line of a message for people. Each of its parts can be empty.
+#[derive(Default)]
+pub(super) struct Line {
+    /// The words of oteld.
+    pub lead: String,
+    /// Text that senders can choose. No receiver may interpret it.
+    pub quote: String,
     /// The caption and the URL of a link that follows the text.
-    link: Option<(&'static str, String)>,
+    pub link: Option<(String, String)>,
+}
+
+pub(super) type Paragraph = Vec<Line>;
+
+impl Line {
+    fn quoting(text: &str) -> Self {
+        Line { quote: one_line(text), ..Line::default() }
+    }
+
+    fn with_link(self, caption: &str, url: Option<&String>) -> Self {
+        Line { link: url.map(|url| (one_line(caption), url.clone())), ..self }
+    }
+
+    /// Only the author of a rule can declare a link, by a name such as `runbook_url`.
+    fn of_annotation((name, text): (&str, &str)) -> Self {
+        match Url::parse(text) {
+            Ok(url) if name.ends_with("_url") && ["http", "https"].contains(&url.scheme()) => {
+                Line::default().with_link(name, Some(&url.to_string()))
+            }
+            _ => Line::quoting(&format!("{name}: {text}")),
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        format!("{} {}", self.lead, self.quote).trim().to_owned()
+    }
 }
 
 fn status(stage: Stage) -> &'static str {
@@ -69,16 +103,17 @@ fn status(stage: Stage) -> &'static str {
     }
 }
 
-impl NotifiedAlert {
-    fn annotations_with_evidence(&self) -> Pairs {
-        let mut annotations = legacy_names(self.annotations.iter());
-        for Linked { key, text, url, .. } in self.evidence.iter().flatten() {
-            annotations.insert(format!("oteld_{key}"), text.clone());
-            annotations.extend(url.clone().map(|url| (format!("oteld_{key}_url"), url)));
-        }
-        annotations
+/// Returns the annotations with which an alert leaves the cluster.
+pub(in crate::alerting::ruler) fn annotations_with(annotations: &Labels, evidence: &[Linked]) -> Pairs {
+    let mut annotations = portable_names(annotations);
+    for Linked { key, text, url, .. } in evidence {
+        annotations.insert(format!("oteld_{key}"), text.clone());
+        annotations.extend(url.clone().map(|url| (format!("oteld_{key}_url"), url)));
     }
+    annotations
+}
 
+impl NotifiedAlert {
     fn state(&self) -> String {
         let start = readable_time(self.started_at_ms);
         match (self.stage, self.ended_at_ms.map(readable_time)) {
@@ -88,28 +123,22 @@ impl NotifiedAlert {
         }
     }
 
-    /// Omits the evidence if `shown` has it, and otherwise adds it there.
-    fn lines<'a>(&'a self, shown: &mut Vec<&'a Evidence>) -> Vec<Line> {
-        let plain = |text| Line { text, link: None };
-        let mut lines =
-            vec![Line { text: self.state(), link: self.source_url.clone().map(|url| ("Graph", url)) }];
-        let summary = self.annotations.get("summary");
-        lines.extend((!summary.is_empty()).then(|| plain(one_line(summary))));
+    /// Returns the most important lines first. Omits the evidence if `shown` has it, and otherwise adds it there.
+    fn lines<'a>(&'a self, shown: &mut Vec<&'a Evidence>) -> Paragraph {
+        let state = Line { lead: self.state(), ..Line::default() };
+        let mut lines = vec![state.with_link("Graph", self.source_url.as_ref())];
         let labels = self.labels.iter().filter(|(name, _)| *name != "alertname");
         let labels = Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(", ");
-        lines.extend((!labels.is_empty()).then(|| plain(one_line(&labels))));
-        for (name, text) in self.annotations.iter().filter(|(name, _)| *name != "summary") {
-            lines.push(plain(one_line(&format!("{name}: {text}"))));
-        }
-        if let Some(evidence) = self.evidence.as_ref().filter(|evidence| !shown.contains(evidence)) {
-            shown.push(evidence);
-            for Linked { title, text, url, .. } in evidence {
-                lines.push(Line {
-                    text: one_line(&format!("{title}: {text}")),
-                    link: url.clone().map(|url| ("Open", url)),
-                });
+        let texts = [self.annotations.get("summary"), &labels];
+        lines.extend(texts.into_iter().map(Line::quoting).filter(|line| !line.quote.is_empty()));
+        if !shown.contains(&&self.evidence) {
+            shown.push(&self.evidence);
+            for Linked { title, text, url, .. } in &self.evidence {
+                let line = Line { lead: format!("{title}:"), ..Line::quoting(text) };
+                lines.push(line.with_link("Open", url.as_ref()));
             }
         }
+        lines.extend(self.annotations.iter().filter(|(name, _)| *name != "summary").map(Line::of_annotation));
         lines
     }
 }
@@ -119,7 +148,12 @@ impl Notification {
         format!("{:016x}", self.id)
     }
 
-    fn stage(&self) -> Stage {
+    /// Identifies the alerts of one name for one destination.
+    pub(super) fn group_key(&self) -> String {
+        format!("{}/{}:{{alertname={}}}", self.tenant, self.destination, Value::from(&*self.name))
+    }
+
+    pub(super) fn stage(&self) -> Stage {
         self.alerts.iter().map(|alert| alert.stage).min().unwrap_or(Stage::Resolved)
     }
 
@@ -137,7 +171,8 @@ impl Notification {
 
     /// Returns version 4 of Alertmanager's payload, with the further field `id` in it and in each alert.
     pub(super) fn webhook(&self) -> Value {
-        let annotations = Vec::from_iter(self.alerts.iter().map(NotifiedAlert::annotations_with_evidence));
+        let annotations =
+            Vec::from_iter(self.alerts.iter().map(|of| annotations_with(&of.annotations, &of.evidence)));
         let alerts = self.alerts.iter().zip(&annotations).map(|(alert, annotations)| {
             let end_ms = alert.ended_at_ms.filter(|_| alert.stage == Stage::Resolved);
             json!({
@@ -154,7 +189,7 @@ impl Notification {
         json!({
             "version": "4",
             "id": self.hex_id(),
-            "groupKey": format!("{}/{}:{{alertname={}}}", self.tenant, self.destination, Value::from(&*self.name)),
+            "groupKey": self.group_key(),
             "truncatedAlerts": 0,
             "status": status(self.stage()),
             "receiver": self.destination,
@@ -166,59 +201,69 @@ impl Notification {
         })
     }
 
-    /// Returns a message with an attachment, which Mattermost and Rocket.Chat accept too. They do not render Slack's blocks.
-    pub(super) fn slack(&self) -> Value {
-        let line = |Line { text, link }: &Line| {
-            let link = link.as_ref().map(|(caption, url)| format!("<{}|{caption}>", escaped(url)));
-            Vec::from_iter(Some(escaped(text)).filter(|text| !text.is_empty()).into_iter().chain(link))
-                .join(" ")
-        };
-        let paragraphs =
-            self.paragraphs().into_iter().map(|lines| Vec::from_iter(lines.iter().map(line)).join("\n"));
-        json!({
-            "text": escaped(&self.title()),
-            "attachments": [{
-                "fallback": escaped(&self.title()),
-                "color": if self.stage() == Stage::Firing { "#d00000" } else { "#2eb886" },
-                "text": Vec::from_iter(paragraphs).join("\n\n"),
-                "footer": format!("oteld {}", self.hex_id()),
-                "mrkdwn_in": ["text"],
-            }],
-        })
-    }
-
     pub(super) fn plain_text(&self) -> String {
-        let mut body = String::new();
-        for paragraph in self.paragraphs() {
-            for Line { text, link } in paragraph {
-                body += &match link {
-                    Some((caption, url)) if text.is_empty() => format!("{caption}: {url}\n"),
-                    Some((_, url)) => format!("{text}\n  {url}\n"),
-                    None => format!("{text}\n"),
-                };
-            }
-            body += "\n";
-        }
-        body
+        plain_text(&self.paragraphs(LINES_MAX))
     }
 
-    /// Describes the alerts that have changed last, and links to the others.
-    fn paragraphs(&self) -> Vec<Vec<Line>> {
+    /// Describes as much as `format` can put into `bytes_max` of JSON. A receiver would reject or cut a larger message.
+    pub(super) fn fitted(&self, bytes_max: usize, format: impl Fn(&[Paragraph]) -> Value) -> Value {
+        let mut lines_max = LINES_MAX;
+        loop {
+            let mut paragraphs = self.paragraphs(lines_max);
+            for line in paragraphs.iter_mut().flatten() {
+                line.link.take_if(|(_, url)| url.len() > LINK_BYTES_MAX);
+            }
+            let message = format(&paragraphs);
+            if lines_max == 1 || message.to_string().len() <= bytes_max {
+                return message;
+            }
+            lines_max = lines_max * 3 / 4;
+        }
+    }
+
+    /// Describes the alerts that have changed last in up to `lines_max` lines, and links to the others.
+    fn paragraphs(&self, lines_max: usize) -> Vec<Paragraph> {
         let mut alerts = Vec::from_iter(&self.alerts);
         alerts.sort_by_key(|alert| std::cmp::Reverse(alert.ended_at_ms.unwrap_or(alert.started_at_ms)));
         let mut shown = Vec::new();
-        let described = alerts.iter().take(DESCRIBED_ALERTS_MAX).map(|alert| alert.lines(&mut shown));
-        let mut paragraphs = Vec::from_iter(described);
+        let mut paragraphs = Vec::new();
+        let mut room = lines_max;
+        for alert in alerts.iter().take(DESCRIBED_ALERTS_MAX) {
+            let mut lines = alert.lines(&mut shown);
+            if lines.len() > room && !paragraphs.is_empty() {
+                break;
+            }
+            lines.truncate(room);
+            room -= lines.len();
+            paragraphs.push(lines);
+        }
+
         let omitted = alerts.len() - paragraphs.len();
-        let mut last =
-            Vec::from_iter((omitted > 0).then(|| Line { text: format!("And {omitted} more."), link: None }));
-        let silence_url = self.silence_url.clone().filter(|_| self.stage() == Stage::Firing);
-        for (caption, url) in [("Alerts", self.alerts_url.clone()), ("Silence", silence_url)] {
-            last.extend(url.map(|url| Line { text: String::new(), link: Some((caption, url)) }));
+        let count = || Line { lead: format!("And {omitted} more."), ..Line::default() };
+        let mut last = Vec::from_iter((omitted > 0).then(count));
+        let silence_url = self.silence_url.as_ref().filter(|_| self.stage() == Stage::Firing);
+        for (caption, url) in [("Alerts", self.alerts_url.as_ref()), ("Silence", silence_url)] {
+            last.extend(url.map(|url| Line::default().with_link(caption, Some(url))));
         }
         paragraphs.extend((!last.is_empty()).then_some(last));
         paragraphs
     }
+}
+
+pub(super) fn plain_text(paragraphs: &[Paragraph]) -> String {
+    let mut body = String::new();
+    for paragraph in paragraphs {
+        for line in paragraph {
+            let text = line.text();
+            body += &match &line.link {
+                Some((caption, url)) if text.is_empty() => format!("{caption}: {url}\n"),
+                Some((_, url)) => format!("{text}\n  {url}\n"),
+                None => format!("{text}\n"),
+            };
+        }
+        body += "\n";
+    }
+    body
 }
 
 /// Returns the pairs that all of `maps` have.
@@ -229,15 +274,13 @@ fn common<'a>(mut maps: impl Iterator<Item = &'a Pairs>) -> Pairs {
 }
 
 /// Senders choose the texts of labels and logs, so they must not pass for further lines of the message.
-fn one_line(text: &str) -> String {
-    let kept = text.trim().chars().take(TEXT_CHARACTERS_MAX).map(|c| if c.is_control() { ' ' } else { c });
+pub(super) fn one_line(text: &str) -> String {
+    // These are the line separators of Unicode, and the characters that reverse the text after them.
+    let is_layout =
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let kept = text.trim().chars().take(TEXT_CHARACTERS_MAX).map(|c| if is_layout(c) { ' ' } else { c });
     let is_cut = text.trim().chars().nth(TEXT_CHARACTERS_MAX).is_some();
     String::from_iter(kept) + if is_cut { "..." } else { "" }
-}
-
-/// Escapes the characters with which Slack marks links and mentions.
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 fn readable_time(time_ms: i64) -> String {
@@ -245,10 +288,11 @@ fn readable_time(time_ms: i64) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn notification(count: i64) -> Notification {
+    /// The first alert is resolved, and the others fire with a clue.
+    pub(in super::super) fn notification(count: i64) -> Notification {
         let cause = Linked {
             key: "cause",
             title: "Likely cause",
@@ -264,7 +308,8 @@ mod tests {
             started_at_ms: host * 1000,
             ended_at_ms: (host == 0).then_some(60_000),
             source_url: None,
-            evidence: (host > 0).then(|| vec![cause.clone()]),
+            is_erased: false,
+            evidence: Vec::from_iter((host > 0).then(|| cause.clone())),
         };
         Notification {
             id: 255,
@@ -293,15 +338,11 @@ mod tests {
     }
 
     #[test]
-    fn people_get_escaped_evidence_once_and_the_omitted_count() {
-        let slack = notification(20).slack();
-        let text = slack["attachments"][0]["text"].as_str().unwrap();
-        assert_eq!(slack["text"], "[FIRING:19] Down");
-        assert_eq!(text.matches("Likely cause: a &lt; b c <http://a/?b&amp;c|Open>").count(), 1, "{text}");
-        assert!(
-            text.starts_with("Resolved at") && text.ends_with("And 10 more.\n<http://a/silence|Silence>"),
-            "{text}"
-        );
+    fn people_get_evidence_once_and_the_omitted_count() {
+        let text = notification(20).plain_text();
+        assert_eq!(text.matches("Likely cause: a < b c\n  http://a/?b&c\n").count(), 1, "{text}");
+        assert!(text.starts_with("Resolved at"), "{text}");
+        assert!(text.ends_with("And 10 more.\nSilence: http://a/silence\n\n"), "{text}");
         assert_eq!(
             notification(1).plain_text(),
             "Resolved at 1970-01-01 00:01:00 UTC, after firing since 1970-01-01 00:00:00 UTC\nIt is down\nhost=0\n\n"

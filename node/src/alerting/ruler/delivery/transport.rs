@@ -1,19 +1,15 @@
-//! Sends a notification over HTTP or SMTP. No error contains a secret of the channel.
+//! Sends a notification through a channel, within the limits of its receiver. No error contains a secret of the channel.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use lettre::address::Envelope;
-use lettre::message::header::ContentType;
-use lettre::message::{Mailbox, MessageBuilder};
-use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
-use lettre::transport::smtp::{self, response::Category};
-use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
-use oteld_api::notifications::{Channel, Email, SmtpSecurity};
+use http::HeaderMap;
+use http::header::RETRY_AFTER;
+use oteld_api::notifications::{Channel, Email};
 use oteld_env::Env;
+use oteld_rules::notification::Recipient;
 use oteld_types::policy::Secret;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Url};
@@ -21,16 +17,24 @@ use rustls::pki_types::CertificateDer;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::body_template::{self, TemplateError};
 use super::render::Notification;
+use super::{chat, mail, pagerduty};
 use crate::config::{ConfigError, RulesConfig};
 use crate::tls::{error_chain, read_certificates};
 
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The number of recipients of one destination that are served at a time. Exchange Online refuses a fourth connection.
+pub(super) const CONNECTIONS_MAX: usize = 3;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// A mistaken `Retry-After` must not stop the messages for longer.
+const RETRY_AFTER_MAX: Duration = Duration::from_hours(1);
 const REPLY_CHARACTERS_MAX: usize = 300;
 /// Shorter parts of a URL are not hidden in a reply. They are no secrets, and would match ordinary words.
 const SECRET_PART_BYTES_MIN: usize = 8;
+/// The same for the strings of a body template, which include its field names.
+const TOKEN_BYTES_MIN: usize = 16;
 
 /// The metadata services of clouds whose addresses are not link-local: those of Alibaba Cloud, and of AWS for IPv6.
 const METADATA_ADDRESSES: [IpAddr; 2] = [
@@ -57,24 +61,42 @@ pub(crate) enum DeliveryError {
     LinkLocal(IpAddr),
     #[error("cannot resolve {host}: {cause}")]
     Resolve { host: String, cause: std::io::Error },
-    #[error("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())]
-    Timeout,
-    /// Must not be retried, or the other recipients would get the message again and again.
-    #[error("the message was delivered only to some recipients; {0}")]
-    Partial(String),
-    #[error("{0}")]
-    Failed(String),
+    #[error("the routing key must not be empty")]
+    RoutingKey,
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error("no answer within {} s", .0.as_secs())]
+    Timeout(Duration),
+    /// The receiver wants no further attempt for `retry_after`, which can be zero.
+    #[error("{cause}")]
+    Failed { cause: String, retry_after: Duration },
 }
 
 impl DeliveryError {
-    fn of(error: impl std::error::Error) -> Self {
-        DeliveryError::Failed(error_chain(&error))
+    pub(super) fn failed(cause: String) -> Self {
+        DeliveryError::Failed { cause, retry_after: Duration::ZERO }
     }
+
+    pub(super) fn of(error: impl std::error::Error) -> Self {
+        DeliveryError::failed(error_chain(&error))
+    }
+
+    pub(super) fn retry_after(&self) -> Duration {
+        if let DeliveryError::Failed { retry_after, .. } = self { *retry_after } else { Duration::ZERO }
+    }
+}
+
+/// Fails if `attempt` takes longer than `limit`.
+pub(super) async fn within<T>(
+    limit: Duration,
+    attempt: impl Future<Output = Result<T, DeliveryError>>,
+) -> Result<T, DeliveryError> {
+    timeout(limit, attempt).await.unwrap_or(Err(DeliveryError::Timeout(limit)))
 }
 
 /// Checks the addresses that are connected to, because a name can change its addresses at any time.
 #[derive(Clone, Copy)]
-struct AddressFilter {
+pub(super) struct AddressFilter {
     allows_link_local: bool,
 }
 
@@ -94,7 +116,7 @@ impl AddressFilter {
         host.trim_matches(['[', ']']).parse().map_or(Ok(()), |address| self.check(address))
     }
 
-    async fn lookup(self, host: &str) -> Result<Vec<SocketAddr>, DeliveryError> {
+    pub(super) async fn lookup(self, host: &str) -> Result<Vec<SocketAddr>, DeliveryError> {
         let found = tokio::net::lookup_host((host, 0)).await;
         let addresses =
             Vec::from_iter(found.map_err(|cause| DeliveryError::Resolve { host: host.to_owned(), cause })?);
@@ -112,10 +134,10 @@ impl Resolve for AddressFilter {
 
 /// The clients with which a front reaches the destinations.
 pub(crate) struct Transport {
-    env: Env,
-    filter: AddressFilter,
+    pub(super) env: Env,
+    pub(super) filter: AddressFilter,
     /// Trusted in addition to the system's authorities.
-    authorities: Vec<CertificateDer<'static>>,
+    pub(super) authorities: Vec<CertificateDer<'static>>,
     /// Created on first use, because it reads the system's authorities.
     http: OnceCell<Client>,
 }
@@ -132,66 +154,73 @@ impl Transport {
 
     /// Finds the mistakes in a channel that show without connecting to it.
     pub(crate) fn check(&self, channel: &Channel) -> Result<(), DeliveryError> {
-        let email = match channel {
-            Channel::Webhook { bearer_token: Some(token), .. }
-                if token.expose().contains(char::is_control) =>
-            {
-                return Err(DeliveryError::Token);
+        match channel {
+            Channel::Email(email) => {
+                return mail::check(email).and_then(|()| self.filter.check_literal(&email.host));
             }
-            Channel::Webhook { url, .. } | Channel::Slack { url } => {
-                return self.filter.check_literal(parse_url(url)?.host_str().unwrap_or(""));
+            Channel::Webhook { bearer_token, body_template, .. } => {
+                if bearer_token.as_ref().is_some_and(|token| token.expose().contains(char::is_control)) {
+                    return Err(DeliveryError::Token);
+                }
+                body_template.iter().try_for_each(|template| body_template::check(template.expose()))?;
             }
-            Channel::Email(email) => email,
-        };
-        let is_local =
-            email.host == "localhost" || email.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        if email.to.is_empty() || email.host.is_empty() {
-            return Err(DeliveryError::IncompleteEmail);
+            Channel::PagerDuty { routing_key, .. } if routing_key.expose().trim().is_empty() => {
+                return Err(DeliveryError::RoutingKey);
+            }
+            Channel::Slack { .. } | Channel::Teams { .. } | Channel::PagerDuty { .. } => {}
         }
-        if email.username.is_some() != email.password.is_some() {
-            return Err(DeliveryError::IncompleteCredentials);
-        }
-        if email.password.is_some() && email.security == SmtpSecurity::None && !is_local {
-            return Err(DeliveryError::UnencryptedPassword);
-        }
-        addressed(email).map(drop)?;
-        self.filter.check_literal(&email.host)
+        self.filter.check_literal(parse_url(channel)?.host_str().unwrap_or(""))
     }
 
     pub(super) async fn send(
         &self,
         channel: &Channel,
+        recipient: &Recipient,
+        notification: &Notification,
+    ) -> Result<(), DeliveryError> {
+        let mut outcome = Box::pin(self.attempt(channel, recipient, notification)).await;
+        if let Err(DeliveryError::Failed { cause, .. }) = &mut outcome {
+            *cause = without_secrets(std::mem::take(cause), channel);
+        }
+        outcome
+    }
+
+    async fn attempt(
+        &self,
+        channel: &Channel,
+        recipient: &Recipient,
         notification: &Notification,
     ) -> Result<(), DeliveryError> {
         // The destination may come from a backup, or from a front with another configuration.
         self.check(channel)?;
-        let id = notification.hex_id();
-        let attempt = async {
-            match channel {
-                Channel::Webhook { url, bearer_token } => {
-                    self.post(url, bearer_token.as_ref(), &id, notification.webhook()).await
-                }
-                Channel::Slack { url } => self.post(url, None, &id, notification.slack()).await,
-                Channel::Email(email) => Box::pin(self.mail(email, notification)).await,
+        let bodies = match channel {
+            Channel::Email(email) => {
+                let address = recipient.address.as_deref().unwrap_or_default();
+                return self.mail(email, address, notification).await;
+            }
+            Channel::Webhook { body_template: None, .. } => vec![notification.webhook()],
+            Channel::Webhook { body_template: Some(template), .. } => {
+                vec![body_template::render(template.expose(), notification, self.env.clock.now_unix_nanos())?]
+            }
+            Channel::Slack { .. } => vec![chat::slack(notification)],
+            Channel::Teams { .. } => vec![chat::teams(notification)],
+            Channel::PagerDuty { routing_key, .. } => {
+                pagerduty::events(notification, routing_key.expose().trim())
             }
         };
-        match timeout(ATTEMPT_TIMEOUT, attempt).await.map_err(|_| DeliveryError::Timeout)? {
-            Err(DeliveryError::Failed(text)) => Err(DeliveryError::Failed(without_secrets(text, channel))),
-            Err(DeliveryError::Partial(text)) => Err(DeliveryError::Partial(without_secrets(text, channel))),
-            outcome => outcome,
+        for (index, body) in bodies.iter().enumerate() {
+            if index > 0 {
+                sleep(request_interval(channel)).await;
+            }
+            within(REQUEST_TIMEOUT, self.post(channel, &notification.hex_id(), body)).await?;
         }
+        Ok(())
     }
 
-    async fn post(
-        &self,
-        url: &Secret,
-        token: Option<&Secret>,
-        id: &str,
-        body: Value,
-    ) -> Result<(), DeliveryError> {
+    async fn post(&self, channel: &Channel, id: &str, body: &Value) -> Result<(), DeliveryError> {
         let client = self.http.get_or_try_init(|| self.http_client()).await?;
-        let mut request = client.post(parse_url(url)?).header("idempotency-key", id).json(&body);
-        if let Some(token) = token {
+        let mut request = client.post(parse_url(channel)?).header("idempotency-key", id).json(body);
+        if let Channel::Webhook { bearer_token: Some(token), .. } = channel {
             request = request.bearer_auth(token.expose());
         }
         let mut response = request.send().await.map_err(|error| DeliveryError::of(error.without_url()))?;
@@ -199,11 +228,11 @@ impl Transport {
         if status.is_success() {
             return Ok(());
         }
+        let retry_after =
+            retry_after(response.headers(), (self.env.clock.now_unix_nanos() / 1_000_000) as i64);
         let reply = response.chunk().await.ok().flatten().unwrap_or_default();
-        Err(DeliveryError::Failed(format!(
-            "the receiver returned {status} {}",
-            String::from_utf8_lossy(&reply)
-        )))
+        let cause = format!("the receiver returned {status} {}", String::from_utf8_lossy(&reply));
+        Err(DeliveryError::Failed { cause, retry_after })
     }
 
     async fn http_client(&self) -> Result<Client, DeliveryError> {
@@ -218,111 +247,58 @@ impl Transport {
             .build()
             .map_err(DeliveryError::of)
     }
+}
 
-    async fn mail(&self, email: &Email, notification: &Notification) -> Result<(), DeliveryError> {
-        let message = addressed(email)?
-            .message_id(Some(format!("<{}@oteld.invalid>", notification.hex_id())))
-            .subject(notification.title())
-            .header(ContentType::TEXT_PLAIN)
-            .body(notification.plain_text())
-            .map_err(DeliveryError::of)?;
-        let tls = self.smtp_tls(email).await?;
-        let mut outcome = Err(DeliveryError::Failed(format!("{} has no address", email.host)));
-        for address in self.filter.lookup(&email.host).await? {
-            // Despite its name, the builder is as secure as `tls`, which verifies the name of the host.
-            let mut builder =
-                AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(address.ip().to_string())
-                    .port(smtp_port(email))
-                    .timeout(Some(ATTEMPT_TIMEOUT / 3))
-                    .tls(tls.clone());
-            if let Some((username, password)) = email.username.clone().zip(email.password.as_ref()) {
-                builder = builder.credentials(Credentials::new(username, password.expose().to_owned()));
-            }
-            let server = builder.build::<Tokio1Executor>();
-            match server.send(message.clone()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if may_concern_one_recipient(&error) => return mail_each(&server, &message).await,
-                // Another address of the same server would give the same answer.
-                Err(error) if error.status().is_some() || error.is_tls() || error.is_client() => {
-                    return Err(DeliveryError::Failed(error.to_string()));
-                }
-                Err(error) => outcome = Err(DeliveryError::Failed(error.to_string())),
-            }
-        }
-        outcome
-    }
+/// Returns the pause between two requests that keeps to the published rate limit of a receiver.
+pub(super) fn request_interval(channel: &Channel) -> Duration {
+    Duration::from_millis(match channel {
+        Channel::Slack { .. } => 1000,
+        Channel::PagerDuty { .. } => 500,
+        Channel::Teams { .. } => 250,
+        Channel::Webhook { .. } | Channel::Email(_) => 0,
+    })
+}
 
-    async fn smtp_tls(&self, email: &Email) -> Result<Tls, DeliveryError> {
-        let mode = match email.security {
-            SmtpSecurity::None => return Ok(Tls::None),
-            SmtpSecurity::StartTls => Tls::Required,
-            SmtpSecurity::Tls => Tls::Wrapper,
-        };
-        let mut builder = TlsParameters::builder(email.host.clone());
-        for authority in &self.authorities {
-            builder = builder
-                .add_root_certificate(Certificate::from_der(authority.to_vec()).map_err(DeliveryError::of)?);
-        }
-        self.env.tasks.blocking(move || builder.build_rustls()).await.map(mode).map_err(DeliveryError::of)
+/// Reads the header `Retry-After`, which has seconds or a date (RFC 9110, section 10.2.3). Returns zero without one.
+pub(in crate::alerting::ruler) fn retry_after(headers: &HeaderMap, now_ms: i64) -> Duration {
+    let text = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let until_date = || {
+        let date = chrono::DateTime::parse_from_rfc2822(text).ok()?;
+        u64::try_from(date.timestamp_millis() - now_ms).ok().map(Duration::from_millis)
+    };
+    text.parse().ok().map(Duration::from_secs).or_else(until_date).unwrap_or_default().min(RETRY_AFTER_MAX)
+}
+
+/// Returns an empty text for an email.
+fn url_of(channel: &Channel) -> &str {
+    match channel {
+        Channel::Webhook { url, .. } | Channel::Slack { url } | Channel::Teams { url } => url.expose(),
+        Channel::PagerDuty { url, .. } => url.as_ref().map_or(pagerduty::DEFAULT_URL, Secret::expose),
+        Channel::Email(_) => "",
     }
 }
 
-/// Returns whether a server has permanently refused a mailbox (RFC 5321, section 4.2.1), and not the connection or the sign-in.
-fn may_concern_one_recipient(error: &smtp::Error) -> bool {
-    error.is_permanent() && error.status().is_some_and(|code| code.category == Category::MailSystem)
-}
-
-/// Sends a message to each recipient separately, because the client abandons it for all if the server rejects one.
-async fn mail_each(
-    server: &AsyncSmtpTransport<Tokio1Executor>,
-    message: &lettre::Message,
-) -> Result<(), DeliveryError> {
-    let recipients = message.envelope().to();
-    let mut rejections = Vec::new();
-    for recipient in recipients {
-        let envelope = Envelope::new(message.envelope().from().cloned(), vec![recipient.clone()])
-            .map_err(DeliveryError::of)?;
-        match server.send_raw(&envelope, &message.formatted()).await {
-            Ok(_) => {}
-            Err(error) if error.is_permanent() => rejections.push(format!("{recipient}: {error}")),
-            Err(error) => return Err(DeliveryError::Failed(format!("{recipient}: {error}"))),
-        }
-    }
-    match rejections.len() {
-        0 => Ok(()),
-        count if count < recipients.len() => Err(DeliveryError::Partial(rejections.join("; "))),
-        _ => Err(DeliveryError::Failed(rejections.join("; "))),
-    }
-}
-
-fn parse_url(url: &Secret) -> Result<Url, DeliveryError> {
-    Url::parse(url.expose())
+fn parse_url(channel: &Channel) -> Result<Url, DeliveryError> {
+    Url::parse(url_of(channel))
         .ok()
         .filter(|url| ["http", "https"].contains(&url.scheme()))
         .ok_or(DeliveryError::Url)
 }
 
-fn addressed(email: &Email) -> Result<MessageBuilder, DeliveryError> {
-    let mailbox = |text: &String| text.parse::<Mailbox>().map_err(|_| DeliveryError::Mailbox(text.clone()));
-    let builder = lettre::Message::builder().from(mailbox(&email.from)?);
-    email.to.iter().try_fold(builder, |builder, to| Ok(builder.to(mailbox(to)?)))
-}
-
-fn smtp_port(email: &Email) -> u16 {
-    email.port.unwrap_or(match email.security {
-        SmtpSecurity::StartTls => 587,
-        SmtpSecurity::Tls => 465,
-        SmtpSecurity::None => 25,
-    })
-}
-
 /// Makes a server's reply safe to show. Error pages often quote the request.
 fn without_secrets(mut text: String, channel: &Channel) -> String {
-    let (url, password) = match channel {
-        Channel::Webhook { url, bearer_token } => (url.expose(), bearer_token.as_ref()),
-        Channel::Slack { url } => (url.expose(), None),
-        Channel::Email(email) => ("", email.password.as_ref()),
+    let url = url_of(channel);
+    let (password, template) = match channel {
+        Channel::Webhook { bearer_token, body_template, .. } => {
+            (bearer_token.as_ref(), body_template.as_ref())
+        }
+        Channel::Slack { .. } | Channel::Teams { .. } => (None, None),
+        Channel::PagerDuty { routing_key, .. } => (Some(routing_key), None),
+        Channel::Email(email) => (email.password.as_ref(), None),
     };
+    // Some services expect their token in the body.
+    let strings = template.map_or("", Secret::expose).split('"');
+    let tokens = strings.filter(|part| part.len() >= TOKEN_BYTES_MIN && !part.contains([' ', '{']));
     let parts = url.split(['/', '?', '&', '=', ':', '@']).filter(|part| part.len() >= SECRET_PART_BYTES_MIN);
     let target = target_of(channel);
     // With its name, even a short parameter is no ordinary word.
@@ -333,6 +309,7 @@ fn without_secrets(mut text: String, channel: &Channel) -> String {
         .map(String::as_str)
         .chain(parts.filter(|part| !target.contains(part)))
         .chain(parameters)
+        .chain(tokens)
         .chain(password.map(Secret::expose));
     for secret in secrets.filter(|secret| !secret.is_empty()) {
         text = text.replace(secret, "***");
@@ -355,6 +332,8 @@ pub(crate) fn kind_of(channel: &Channel) -> &'static str {
     match channel {
         Channel::Webhook { .. } => "webhook",
         Channel::Slack { .. } => "slack",
+        Channel::Teams { .. } => "teams",
+        Channel::PagerDuty { .. } => "pagerduty",
         Channel::Email(_) => "email",
     }
 }
@@ -362,10 +341,8 @@ pub(crate) fn kind_of(channel: &Channel) -> &'static str {
 /// Describes a channel without its secrets.
 pub(crate) fn target_of(channel: &Channel) -> String {
     match channel {
-        Channel::Webhook { url, .. } | Channel::Slack { url } => {
-            parse_url(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default()
-        }
-        Channel::Email(email) => format!("{} via {}:{}", email.to.join(", "), email.host, smtp_port(email)),
+        Channel::Email(email) => format!("{} via {}:{}", email.to.join(", "), email.host, mail::port(email)),
+        _ => parse_url(channel).map(|url| url.origin().ascii_serialization()).unwrap_or_default(),
     }
 }
 
@@ -403,6 +380,16 @@ mod tests {
             (json!({ "type": "webhook", "url": "http://169.254.0.1/" }), "link-local"),
             (json!({ "type": "webhook", "url": "http://[fe80::1]/" }), "link-local"),
             (json!({ "type": "webhook", "url": "http://hooks/", "bearer_token": "a\nb" }), "line breaks"),
+            (
+                json!({ "type": "webhook", "url": "http://hooks/", "body_template": "{{ .title }}" }),
+                "must be JSON",
+            ),
+            (
+                json!({ "type": "webhook", "url": "http://hooks/", "body_template": "[\"{{ no }}\"]" }),
+                "invalid body",
+            ),
+            (json!({ "type": "teams", "url": "hooks.example.org/a" }), "http://"),
+            (json!({ "type": "pagerduty", "routing_key": " " }), "routing key"),
             (email("host", json!("169.254.0.1")), "link-local"),
             (email("to", json!([])), "recipient"),
             (email("to", json!(["team"])), "\"team\""),
@@ -425,5 +412,25 @@ mod tests {
         );
         let email = json!({ "type": "email", "to": [], "from": "", "host": "mail", "username": "u", "password": "pass" });
         assert_eq!(without_secrets("535 AHUAcGFzcw== cGFzcw==".into(), &channel(email)), "535 *** ***");
+        let pager = channel(json!({ "type": "pagerduty", "routing_key": "k3y" }));
+        assert_eq!(target_of(&pager), "https://events.pagerduty.com");
+        assert_eq!(without_secrets("400 k3y".into(), &pager), "400 ***");
+        let template = r#"{"token": "0123456789abcdef"}"#;
+        let webhook = channel(json!({ "type": "webhook", "url": url, "body_template": template }));
+        assert_eq!(without_secrets(template.into(), &webhook), r#"{"token": "***"}"#);
+    }
+
+    #[test]
+    fn retry_after_has_seconds_or_a_date_and_a_limit() {
+        for (text, seconds) in [
+            ("30", 30),
+            ("Thu, 01 Jan 1970 00:02:00 GMT", 60),
+            ("Thu, 01 Jan 1970 00:00:00 GMT", 0),
+            ("999999", 3600),
+            ("soon", 0),
+        ] {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]);
+            assert_eq!(retry_after(&headers, 60_000).as_secs(), seconds, "{text}");
+        }
     }
 }

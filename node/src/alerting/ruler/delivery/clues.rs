@@ -1,0 +1,194 @@
+//! Searches for the clues of alerts in the background, and shares them between all receivers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use oteld_api::analysis::{Clues, Symptom};
+use oteld_columnar::model::Tenant;
+use oteld_env::Priority;
+use oteld_query::analysis::diagnosis::Subject;
+use oteld_query::promql::Labels;
+use oteld_rules::Language;
+use parking_lot::Mutex;
+use tokio::sync::SetOnce;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::render::{Evidence, Linked};
+use crate::alerting::ruler::links::Links;
+use crate::alerting::ruler::scheduler::Queue;
+use crate::alerting::ruler::{Ruler, timestamp};
+use crate::read::api::clues::{convert_symptom, find_clues};
+use crate::tenancy::TenantView;
+
+/// A search ends after this time, with the clues that it has.
+const CLUES_TIMEOUT: Duration = Duration::from_secs(10);
+/// A message is late by at most this much, even if its search overruns.
+pub(super) const CLUES_DELAY_MAX: Duration = Duration::from_secs(11);
+/// Clues are shared by the receivers and attempts of this period.
+const CLUES_VALIDITY: Duration = Duration::from_secs(60);
+/// The alerts of one name get clues for this many services or operations.
+const CLUE_SUBJECTS_MAX: usize = 3;
+/// The clues are about the last 15 minutes, but about no more than 5 minutes before the alert fired.
+const WINDOW_MS_MAX: i64 = 15 * 60_000;
+const LEAD_MS: i64 = 5 * 60_000;
+
+/// The recent searches by tenant and subject.
+#[derive(Default)]
+pub(in crate::alerting::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<ClueSearch>>>);
+
+pub(in crate::alerting::ruler) struct ClueSearch {
+    started: Instant,
+    /// The revision of the tombstones at that time. Clues quote rows.
+    deletions: u64,
+    subject: Subject,
+    found: SetOnce<FoundClues>,
+}
+
+#[derive(Clone)]
+struct FoundClues {
+    clues: Clues,
+    /// The examined time, in the form of the console's parameter `range`.
+    range: String,
+}
+
+/// Returns what the clues of an alert must explain.
+pub(in crate::alerting::ruler) fn subject_of(labels: &Labels, annotations: &Labels) -> Subject {
+    let label = |name| Some(labels.get(name).to_owned()).filter(|value| !value.is_empty());
+    let Some(service) = label("service_name").or_else(|| label("service")) else {
+        return Subject::default();
+    };
+    let symptom = Symptom::named(annotations.get(Symptom::ANNOTATION)).map(convert_symptom);
+    Subject { service: Some(service), operation: label("span_name"), symptom }
+}
+
+/// Selects the subjects that get clues, given the start and the subject of each alert. Returns their latest starts.
+pub(in crate::alerting::ruler) fn latest_subjects(mut alerts: Vec<(i64, Subject)>) -> BTreeMap<Subject, i64> {
+    alerts.sort();
+    let mut subjects = BTreeMap::new();
+    while subjects.len() < CLUE_SUBJECTS_MAX
+        && let Some((fired_at_ms, subject)) = alerts.pop()
+    {
+        subjects.entry(subject).or_insert(fired_at_ms);
+    }
+    subjects
+}
+
+impl ClueSearch {
+    /// Waits until the search has ended, or has run for `limit`.
+    pub(in crate::alerting::ruler) async fn wait(&self, limit: Duration) {
+        _ = timeout_at(self.started + limit, self.found.wait()).await;
+    }
+
+    pub(in crate::alerting::ruler) fn has_ended(&self) -> bool {
+        self.found.initialized()
+    }
+
+    /// Returns whether the clues could quote rows that have been deleted since.
+    pub(in crate::alerting::ruler) fn is_outdated(&self, ruler: &Ruler) -> bool {
+        self.deletions != ruler.deletions_revision()
+    }
+
+    /// Returns nothing while the search runs.
+    pub(in crate::alerting::ruler) fn evidence(&self, links: &Links) -> Evidence {
+        let found = self.found.get().cloned();
+        found.map(|found| linked(found, self.subject.service.as_deref(), links)).unwrap_or_default()
+    }
+}
+
+impl Ruler {
+    /// Returns a recent search for the clues of `subject`, or starts one.
+    pub(in crate::alerting::ruler) fn clue_search(
+        self: &Arc<Self>,
+        tenant: &str,
+        subject: &Subject,
+        fired_at_ms: i64,
+    ) -> Arc<ClueSearch> {
+        let deletions = self.deletions_revision();
+        let mut searches = self.clues.0.lock();
+        searches
+            .retain(|_, search| search.started.elapsed() < CLUES_VALIDITY && search.deletions == deletions);
+        let start = || {
+            let subject = subject.clone();
+            let search =
+                Arc::new(ClueSearch { started: Instant::now(), deletions, subject, found: SetOnce::new() });
+            self.env.tasks.spawn(self.clone().run_search(tenant.to_owned(), search.clone(), fired_at_ms));
+            search
+        };
+        searches.entry((tenant.to_owned(), subject.clone())).or_insert_with(start).clone()
+    }
+
+    fn deletions_revision(&self) -> u64 {
+        self.local.view.state().tombstones.version.revision
+    }
+
+    async fn run_search(self: Arc<Self>, tenant: String, search: Arc<ClueSearch>, fired_at_ms: i64) {
+        _ = search.found.set(self.search_clues(&tenant, &search.subject, fired_at_ms).await);
+    }
+
+    async fn search_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
+        let now_ms = self.now_ms();
+        let start_ms = (fired_at_ms.min(now_ms) - LEAD_MS).max(now_ms - WINDOW_MS_MAX);
+        let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
+        let started = Instant::now();
+        let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
+        let queue = Queue { tenant: tenant.to_owned(), is_console: false };
+        let clues = match timeout(CLUES_TIMEOUT, self.scheduler.acquire(&queue)).await {
+            Ok(_permit) => {
+                let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
+                let tenant = TenantView::whole(Tenant::new(tenant));
+                let search = Box::pin(find_clues(&self.data.read, &tenant, subject, window, time_left));
+                Priority::Query.scope(search).await.unwrap_or_else(|error| failed(error.message))
+            }
+            Err(_) => failed("the front is busy with the queries of rules".to_owned()),
+        };
+        FoundClues { clues, range: format!("{}/{}", timestamp(start_ms), timestamp(now_ms)) }
+    }
+}
+
+/// Adds a link to each clue.
+fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, links: &Links) -> Evidence {
+    let Clues { service, cause, traits, spans_query, trace, log, warnings } = clues;
+    let range = ("range", range.as_str());
+    let mut clues = Vec::new();
+    if let Some(text) = cause {
+        // Nothing ties an anomaly to an alert that names no service.
+        let (key, title) = match asked_service {
+            Some(_) => ("cause", "Likely cause"),
+            None => ("anomaly", "Anomaly at the same time"),
+        };
+        let service = asked_service.or(service.as_deref()).unwrap_or("");
+        clues.push(Linked { key, title, text, url: links.page("services", &[("service", service), range]) });
+    }
+    if !traits.is_empty() {
+        let url = spans_query.and_then(|query| links.query(Language::TraceQl, &query, &[range]));
+        clues.push(Linked { key: "traits", title: "Affected spans", text: traits.join("; "), url });
+    }
+    if let Some(trace) = trace {
+        let title = if trace.is_failed { "Failed trace" } else { "Slow trace" };
+        let url = links.page(&format!("traces/{}", trace.trace_id), &[]);
+        clues.push(Linked { key: "trace", title, text: trace.trace_id, url });
+    }
+    if let Some(log) = log {
+        let url = links.query(Language::LogQl, &log.query, &[range]);
+        clues.push(Linked { key: "log", title: "Log line", text: log.line, url });
+    }
+    if let Some(text) = warnings.into_iter().next().filter(|_| asked_service.is_some()) {
+        clues.push(Linked { key: "clues_warning", title: "Clues may be missing", text, url: None });
+    }
+    clues
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_anomaly_is_a_cause_only_for_an_alert_of_a_service() {
+        for (service, expected) in [(Some("shop"), "cause"), (None, "anomaly")] {
+            let clues = Clues { cause: Some("shop: 100 failed spans".to_owned()), ..Clues::default() };
+            let evidence = linked(FoundClues { clues, range: String::new() }, service, &Links::default());
+            assert_eq!(Vec::from_iter(evidence.iter().map(|clue| clue.key)), [expected]);
+        }
+    }
+}
