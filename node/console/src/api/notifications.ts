@@ -17,7 +17,10 @@ export interface EmailChannel {
 }
 
 export type Channel =
-  { type: "webhook"; url: string; bearer_token?: string } | { type: "slack"; url: string } | EmailChannel;
+  | { type: "webhook"; url: string; bearer_token?: string; body_template?: string }
+  | { type: "slack" | "teams"; url: string }
+  | { type: "pagerduty"; routing_key: string; url?: string }
+  | EmailChannel;
 
 /** Durations are texts such as `30m`. */
 export interface DeliveryOptions {

@@ -8,7 +8,13 @@ import { EMPTY_FIELDS, toChannel, type ChannelFields } from "./channel";
 
 type ChannelType = Channel["type"];
 
-export const CHANNEL_NAMES: Record<ChannelType, string> = { slack: "Slack", email: "Email", webhook: "Webhook" };
+export const CHANNEL_NAMES: Record<ChannelType, string> = {
+  slack: "Slack",
+  teams: "Teams",
+  pagerduty: "PagerDuty",
+  email: "Email",
+  webhook: "Webhook",
+};
 
 const OPTIONS_DEFAULT: DeliveryOptions = {
   selector: "",
@@ -96,12 +102,41 @@ function ChannelForm({ type, fields, onChange }: ChannelFormProps) {
       </>
     );
   }
+  if (type === "teams") {
+    return (
+      <>
+        <TextField label="URL" type="url" {...bind("url")} autofocus />
+        <small>The webhook of a workflow in Microsoft Teams that posts the cards it receives.</small>
+      </>
+    );
+  }
+  if (type === "pagerduty") {
+    return (
+      <>
+        <TextField label="Integration key" type="password" {...bind("routingKey")} autofocus />
+        <TextField
+          label="Events URL"
+          type="url"
+          placeholder="https://events.pagerduty.com/v2/enqueue"
+          {...bind("eventsUrl")}
+          isOptional
+        />
+        <small>The key of a service’s Events API v2 integration. A test opens an incident.</small>
+      </>
+    );
+  }
   if (type === "webhook") {
     return (
       <>
         <TextField label="URL" type="url" placeholder="https://example.org/alerts" {...bind("url")} autofocus />
         <TextField label="Bearer token" type="password" placeholder="Optional" {...bind("token")} isOptional />
-        <small>It receives the JSON of Alertmanager’s webhooks.</small>
+        <TextField
+          label="Body template"
+          placeholder='Optional: {"text": "{{ .title }}"}'
+          {...bind("template")}
+          isOptional
+        />
+        <small>Without a template, it receives the JSON of Alertmanager’s webhooks.</small>
       </>
     );
   }

@@ -84,7 +84,7 @@ function NoDestinations() {
   return (
     <Empty title="No destinations">
       {reachesAlertmanager ? "Alerts go only to Alertmanager." : "Alerts reach nobody."} A destination sends them to
-      Slack, by email or to a webhook.
+      Slack, Teams, PagerDuty, an email address or a webhook.
     </Empty>
   );
 }

@@ -22,7 +22,7 @@ export function NoDestination({ pollMs, isInForm }: NoDestinationProps) {
           <a href={pageLink("alerts", { tab: "destinations", add: "slack" })} target={target}>
             Add a destination
           </a>{" "}
-          for Slack, email or a webhook.
+          for Slack, Teams, PagerDuty, email or a webhook.
         </p>
       </Notice>
     );

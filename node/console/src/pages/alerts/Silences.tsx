@@ -92,7 +92,9 @@ export function SilenceDialog({ initial }: { initial: string }) {
         onChange={setDuration}
       />
       <TextField label="Comment" value={comment} onChange={setComment} isOptional autofocus />
-      <small>The alerts keep firing, but no destination receives them. An Alertmanager still does.</small>
+      <small>
+        The alerts keep firing, but no destination receives them. An Alertmanager keeps those that it already has.
+      </small>
     </FormDialog>
   );
 }

@@ -4,6 +4,9 @@ import type { Channel } from "../../api/notifications";
 export const EMPTY_FIELDS = {
   url: "",
   token: "",
+  template: "",
+  routingKey: "",
+  eventsUrl: "",
   to: "",
   from: "",
   host: "",
@@ -17,8 +20,17 @@ export type ChannelFields = typeof EMPTY_FIELDS;
 
 export function toChannel(type: Channel["type"], fields: ChannelFields): Channel {
   const url = fields.url.trim();
-  if (type === "slack") return { type, url };
-  if (type === "webhook") return { type, url, bearer_token: fields.token.trim() || undefined };
+  if (type === "slack" || type === "teams") return { type, url };
+  if (type === "pagerduty")
+    return { type, routing_key: fields.routingKey.trim(), url: fields.eventsUrl.trim() || undefined };
+  if (type === "webhook") {
+    return {
+      type,
+      url,
+      bearer_token: fields.token.trim() || undefined,
+      body_template: fields.template.trim() || undefined,
+    };
+  }
   // A quoted name can have a comma.
   const recipients = fields.to.match(/(?:"[^"]*"|[^,;])+/g) ?? [];
   return {
