@@ -12,7 +12,7 @@ use crate::state::{Alert, AlertState, GroupState, RuleState};
 pub const HEALTH_GROUP: &str = "health";
 
 /// Marks the alerts of this group.
-pub const HEALTH_LABEL: &str = "oteld_health";
+pub(crate) const HEALTH_LABEL: &str = "oteld_health";
 
 const SUMMARY: &str = "summary";
 /// An error quotes names that senders choose.

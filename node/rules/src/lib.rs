@@ -25,7 +25,7 @@ pub use erasure::{Erasure, Erasures};
 pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
 pub use file::{Diagnostic, RuleFile, parse};
 pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode, set_load_times};
-pub use health::{Check, Finding, HEALTH_GROUP, HEALTH_LABEL, alert_storms, failing_rules, health_group};
+pub use health::{Check, Finding, HEALTH_GROUP, alert_storms, failing_rules, health_group};
 pub use history::{PastEpisode, history_selectors, past_episodes};
 pub use revision::{History, LATENESS_MS_MAX, REVISION_PAUSE_MS_MAX, Reviser, Revision};
 pub use schedule::Schedule;

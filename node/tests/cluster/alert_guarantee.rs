@@ -77,7 +77,11 @@ async fn storms_failing_rules_and_pending_deletions_are_alerts() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &["rules.interval=1s"]).await;
     let receiver = Receiver::start().await;
-    front.add_webhook(&receiver).await;
+    front.expect_ctl(
+        &format!("destinations set team --webhook {} --selector job=~'.+'", receiver.url),
+        0,
+        &[],
+    );
     for job in ["a", "b", "c"] {
         front.store(&metrics(job, "queue", false, [(now(), 1.0)]), Way::Grpc).await;
     }

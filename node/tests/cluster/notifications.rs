@@ -31,7 +31,7 @@ pub(crate) const QUEUE_RULE: &str = r#"groups:
 /// An HTTP server that records the bodies of all requests.
 #[derive(Clone)]
 pub(crate) struct Receiver {
-    url: String,
+    pub(crate) url: String,
     is_down: Arc<AtomicBool>,
     accepted: Arc<Mutex<Vec<Value>>>,
     refused: Arc<Mutex<Vec<Value>>>,

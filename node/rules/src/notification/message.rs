@@ -127,7 +127,7 @@ impl Ledger {
         for (key, episode) in &self.episodes {
             let delivery = episode.delivery(route, recipient);
             // Without its labels, an erased episode could escape a selector or a silence.
-            let is_selected = !episode.is_erased && route.selector.matches(&episode.labels);
+            let is_selected = !episode.is_erased && policy.selects(route, &episode.labels);
             if !is_selected && delivery.is_none() {
                 continue;
             }

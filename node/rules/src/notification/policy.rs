@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::health::HEALTH_LABEL;
+
 const INTERVAL_MS_MIN: i64 = 1000;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -207,6 +209,12 @@ impl Policy {
 
     /// Returns whether any destination would be told about an alert at a time.
     pub(super) fn wants(&self, labels: &Labels, time_ms: i64) -> bool {
-        self.routes.values().any(|route| route.selector.matches(labels)) && !self.is_silenced(labels, time_ms)
+        self.routes.values().any(|route| self.selects(route, labels)) && !self.is_silenced(labels, time_ms)
+    }
+
+    /// A built-in alert lacks the labels of the series that a selector may ask for, so all get one that none selects.
+    pub(super) fn selects(&self, route: &Route, labels: &Labels) -> bool {
+        let matches = |route: &Route| route.selector.matches(labels);
+        matches(route) || !labels.get(HEALTH_LABEL).is_empty() && !self.routes.values().any(matches)
     }
 }

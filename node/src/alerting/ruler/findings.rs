@@ -37,7 +37,7 @@ impl Ruler {
         let known = self.ledgers.borrow().get(tenant);
         let policy = self.catalog().policy(tenant);
         let findings = policy.routes.iter().filter_map(|(name, route)| {
-            let cause = known.ledger.failure(route.destination.id)?;
+            let cause = known.ledger.failures(route)?;
             let summary = format!("Cannot notify the destination {name}: {cause}");
             Some(Finding { labels: Labels::from_iter([("destination", name.as_str())]), summary })
         });

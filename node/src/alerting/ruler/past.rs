@@ -59,7 +59,7 @@ impl History for GroupBackend {
     }
 
     fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool {
-        self.ruler.catalog().policy(&self.id.tenant).silenced_by(alert, time_ms).next().is_some()
+        self.ruler.catalog().policy(&self.id.tenant).is_silenced(alert, time_ms)
     }
 }
 
