@@ -504,7 +504,7 @@ impl<'a> ColumnBatch<'a> {
             return Ok(self.integers(logs::OBSERVED_TIME)?.into_iter().map(|time| time as u64).collect());
         };
         let delays = gather::integers(&mut reader, self.positions())?;
-        Ok(logs::add_delays(&self.times()?, delays.into_iter().map(|delay| delay as u64)))
+        Ok(logs::add_delays(self.times()?, delays.into_iter().map(|delay| delay as u64)))
     }
 
     /// Returns the length of each log body in bytes; `None` if the page does not record it.

@@ -100,7 +100,7 @@ async fn copy_window(
         replies.into_iter().for_each(|reply| selected.merge(reply));
     }
     let copies = by_shard(rows, |row| {
-        let own = Some(&selected.traces).filter(|_| window_of(row) == window);
+        let own = (window_of(row) == window).then_some(&selected.traces);
         let traces = own.or(selected.continued.get(&window_of(row)));
         traces.into_iter().flatten().any(|(id, _)| *id == row.span.trace_id)
     });

@@ -77,7 +77,7 @@ impl GroupBackend {
             return Ok(None);
         }
         let series =
-            |output: QueryOutput, _| Ok(Some(output).filter(|of| !of.is_range_dependent).and_then(matrix));
+            |output: QueryOutput, _| Ok(if output.is_range_dependent { None } else { matrix(output) });
         execute::promql::execute(read, view, LeafOptions::default(), plan, series).await
     }
 

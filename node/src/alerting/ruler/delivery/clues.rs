@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::render::{Evidence, Linked};
 use crate::alerting::ruler::links::Links;
-use crate::alerting::ruler::scheduler::Queue;
+use crate::alerting::ruler::scheduler::{Queue, Work};
 use crate::alerting::ruler::{Ruler, timestamp};
 use crate::read::api::clues::{convert_symptom, find_clues};
 use crate::tenancy::TenantView;
@@ -132,7 +132,7 @@ impl Ruler {
         let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
         let started = Instant::now();
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
-        let queue = Queue { tenant: tenant.to_owned(), is_console: false };
+        let queue = Queue { tenant: tenant.to_owned(), work: Work::Files };
         let clues = match timeout(CLUES_TIMEOUT, self.scheduler.acquire(&queue)).await {
             Ok(_permit) => {
                 let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
