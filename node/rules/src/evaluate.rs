@@ -183,6 +183,7 @@ impl<B: Backend> Evaluator<B> {
             // Propagate outages through recorded metrics, so that dependent alerts do not mistake missing
             // input for a resolved condition.
             if rule.kind == RuleKind::Recording {
+                state.started_at_ms = state.started_at_ms.or(error.is_none().then_some(time_ms));
                 state.track_outage(error.iter().chain(&write_error).any(is_outage), time_ms);
                 incomplete.extend((lacks_input || state.outage_ms.is_some()).then(|| rule.name.clone()));
             }

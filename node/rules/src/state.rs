@@ -46,7 +46,7 @@ pub struct RuleState {
     /// The time of the evaluation that computed `alerts`.
     pub(crate) advanced_at_ms: Option<i64>,
     /// The time of the first successful evaluation.
-    started_at_ms: Option<i64>,
+    pub(crate) started_at_ms: Option<i64>,
     /// The first and the latest of the consecutive evaluations for which data was unavailable.
     pub(crate) outage_ms: Option<Range<i64>>,
     /// No alert resolves before this time.

@@ -184,7 +184,7 @@ async fn slow_and_large_alerts_of_one_tenant_stop_no_others() {
     // Each alert takes 200 kB, so two fit into the tenant's half of the limit.
     let annotations = json!({ "text": r#"{{ range 200 }}{{ printf "%1000d" 1 }}{{ end }}"# });
     load("large", json!({ "alert": "Large", "expr": "vector(1)", "annotations": annotations })).await;
-    wait_for("large", "rules.alert_bytes_max", 6).await;
+    wait_for("large", "are not announced", 6).await;
 
     let slow = "max_over_time(quantile_over_time(0.5, vector(time())[2d:1s])[2d:1s])";
     load("slow", json!({ "alert": "Slow", "expr": slow })).await;

@@ -44,6 +44,7 @@ pub(crate) use self::delivery::{Transport, kind_of, target_of};
 use self::metrics::Counters;
 use self::notify::Alertmanager;
 pub(crate) use self::notify::TENANT_LABEL;
+use self::revisions::Credit;
 use self::scheduler::Scheduler;
 use self::states::StateTable;
 use crate::config::{Config, ConfigError, RulesConfig};
@@ -70,6 +71,7 @@ pub struct Ruler {
     ownership: Ownership,
     states: watch::Sender<StateTable>,
     scheduler: Scheduler,
+    revision_credit: parking_lot::Mutex<Credit>,
     alertmanagers: Vec<Alertmanager>,
     ledgers: watch::Sender<LedgerTable>,
     ledger_path: PathBuf,
@@ -109,6 +111,7 @@ impl Ruler {
                 rules.alert_bytes_max as usize,
             )),
             scheduler: Scheduler::new(rules.concurrency_max, env.tasks.parallelism()),
+            revision_credit: Credit::new().into(),
             alertmanagers: Alertmanager::from_config(&env, rules)?,
             ledgers: watch::Sender::default(),
             ledger_path: config.node.data_dir.join("notifications"),

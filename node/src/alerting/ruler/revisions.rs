@@ -22,12 +22,39 @@ use crate::read::execute::change_feed::ChangeFeed;
 pub(super) const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The revisions of a group may take this share of the time that its evaluations take.
 const EVALUATION_SHARE: f64 = 0.15;
-/// The revisions of all groups may always take this share of a core, so that a few rules are revised promptly.
+/// The revisions of all groups may take this share of a core besides, so that a few rules are revised promptly.
 const CORE_SHARE: f64 = 0.01;
+/// The most of that share that a front saves up.
+const CREDIT_MAX: Duration = Duration::from_secs(10);
 /// A late alert fires for this many intervals beyond the next revision, which may extend it.
 const HOLD_INTERVALS: i64 = 3;
 /// Alertmanager drops an alert that ends within its `group_wait`.
 const HOLD_MS_MIN: i64 = 60_000;
+
+/// The time that a front may spend on prompt revisions: a token bucket.
+pub(super) struct Credit {
+    left: Duration,
+    updated: Instant,
+}
+
+impl Credit {
+    pub(super) fn new() -> Self {
+        Credit { left: CREDIT_MAX, updated: Instant::now() }
+    }
+
+    /// Returns the pause after a revision that took `cost`. The evaluations of its group use the share `load` of a core.
+    fn pause_after(&mut self, cost: Duration, load: f64) -> Duration {
+        let elapsed = std::mem::replace(&mut self.updated, Instant::now()).elapsed();
+        self.left = CREDIT_MAX.min(self.left + elapsed.mul_f64(CORE_SHARE));
+        if let Some(left) = self.left.checked_sub(cost) {
+            self.left = left;
+            return PAUSE_MIN;
+        }
+        let seconds =
+            (cost.as_secs_f64() / (EVALUATION_SHARE * load)).min(REVISION_PAUSE_MS_MAX as f64 / 1e3);
+        Duration::from_secs_f64(seconds).max(PAUSE_MIN)
+    }
+}
 
 pub(super) struct RevisionTask {
     ruler: Arc<Ruler>,
@@ -70,7 +97,7 @@ impl RevisionTask {
 
             evaluated += evaluating.take();
             let load = evaluated.div_duration_f64(started.elapsed());
-            pause = pause_after(self.busy.take(), load, ruler.catalog().groups.len());
+            pause = ruler.revision_credit.lock().pause_after(self.busy.take(), load);
             let hold_ms =
                 pause.as_millis() as i64 + HOLD_MS_MIN.max(HOLD_INTERVALS * ruler.interval_ms(&group));
             let _turn = turn.lock().await;
@@ -126,23 +153,17 @@ fn signals_of(language: Language) -> &'static [Signal] {
     }
 }
 
-/// Returns the pause after a revision that took `cost`. The evaluations of its group use the share `load` of a core.
-fn pause_after(cost: Duration, load: f64, groups: usize) -> Duration {
-    let share = (EVALUATION_SHARE * load).max(CORE_SHARE / groups.max(1) as f64);
-    cost.div_f64(share).clamp(PAUSE_MIN, Duration::from_millis(REVISION_PAUSE_MS_MAX as u64))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn few_rules_are_revised_promptly_and_many_within_their_share() {
-        let seconds = |cost_ms, load, groups| {
-            pause_after(Duration::from_millis(cost_ms), load, groups).as_secs_f64().round()
-        };
-        assert_eq!(seconds(2, 0.000_01, 10), 5.0);
-        assert_eq!(seconds(30, 0.000_5, 300), 400.0);
-        assert_eq!(seconds(60_000, 0.1, 300), 900.0);
+    #[tokio::test(start_paused = true)]
+    async fn revisions_are_prompt_until_they_exhaust_the_credit() {
+        let mut credit = Credit::new();
+        let mut seconds =
+            |cost_ms, load| credit.pause_after(Duration::from_millis(cost_ms), load).as_secs_f64().round();
+        assert_eq!([seconds(9990, 0.0005), seconds(30, 0.0005), seconds(30, 0.0)], [5.0, 400.0, 900.0]);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!([seconds(30, 0.0005), seconds(30, 0.0005)], [5.0, 400.0]);
     }
 }
