@@ -311,7 +311,10 @@ fn without_secrets(mut text: String, channel: &Channel) -> String {
         .chain(parameters)
         .chain(tokens)
         .chain(password.map(Secret::expose));
-    for secret in secrets.filter(|secret| !secret.is_empty()) {
+    // The longest go first, because one can contain another.
+    let mut secrets = Vec::from_iter(secrets.filter(|secret| !secret.is_empty()));
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    for secret in secrets {
         text = text.replace(secret, "***");
     }
     String::from_iter(
@@ -408,7 +411,7 @@ mod tests {
         assert_eq!(target_of(&webhook), "https://hooks.example.org");
         assert_eq!(
             without_secrets(format!("404 {url}\nt0k"), &webhook),
-            "404 https://user:***@hooks.example.org/in/***?key=***&*** ***"
+            "404 https://user:***@hooks.example.org/in/***?***&*** ***"
         );
         let email = json!({ "type": "email", "to": [], "from": "", "host": "mail", "username": "u", "password": "pass" });
         assert_eq!(without_secrets("535 AHUAcGFzcw== cGFzcw==".into(), &channel(email)), "535 *** ***");
