@@ -70,7 +70,7 @@ def authenticate(_server, _session, _envelope, _mechanism, credentials):
 
 
 def check(binaries, work):
-    query, node_port, *smtp_ports = free_ports(5)
+    query, node_port, *smtp_ports = free_ports(6)
 
     def otelctl(*arguments, status=0):
         environment = {key: value for key, value in os.environ.items() if not key.startswith("OTELCTL_")}
@@ -80,15 +80,20 @@ def check(binaries, work):
         assert result.returncode == status and PASSWORD not in output, output
         return output
 
-    def set_destination(name, mailbox, security, host="localhost", password=PASSWORD, others=("a",)):
+    def set_destination(name, mailbox, security, password=PASSWORD, others=("a",)):
         otelctl("destinations", "set", name, *(f"--email=Team <{other}@example.org>" for other in others), "--email=b@example.org",
-                "--from", "oteld@example.org", "--smtp-host", host, "--smtp-port", mailbox.port, "--smtp-security", security,
+                "--from", "oteld@example.org", "--smtp-host", "localhost", "--smtp-port", mailbox.port, "--smtp-security", security,
                 "--smtp-username", "oteld", "--smtp-password", password, "--group-interval", "1s")
 
+    def certified(directory):
+        otelctl("cert", "init", "--secrets", directory)
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        context.load_cert_chain(directory / "localhost/tls.crt", directory / "localhost/tls.key")
+        return context
+
     secrets = work / "secrets"
-    otelctl("cert", "init", "--secrets", secrets)
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    tls.load_cert_chain(secrets / "localhost/tls.crt", secrets / "localhost/tls.key")
+    tls = certified(secrets)
+    untrusted = Mailbox(smtp_ports[3], tls_context=certified(work / "other"))
     mailboxes = {
         "starttls": Mailbox(smtp_ports[0], tls_context=tls, require_starttls=True, auth_required=True),
         "tls": Mailbox(smtp_ports[1], ssl_context=tls, auth_require_tls=False),
@@ -109,10 +114,11 @@ def check(binaries, work):
             assert mailbox.messages_to("b")[0]["To"] == "Team <a@example.org>, b@example.org", mailbox.messages
             mailbox.messages.clear()
 
+        untrusted.start()
         for mailbox, security, options, expected in [
             (mailboxes["starttls"], "starttls", {"password": "not-the-password"}, "535"),
             (mailboxes["none"], "starttls", {}, "STARTTLS"),
-            (mailboxes["tls"], "tls", {"host": "127.0.0.1"}, "certificate"),
+            (untrusted, "starttls", {}, "certificate"),
             (mailboxes["starttls"], "none", {}, "cannot send"),
         ]:
             set_destination("wrong", mailbox, security, **options)
@@ -149,7 +155,7 @@ def check(binaries, work):
 
 
 if __name__ == "__main__":
-    # aiosmtpd warns of its own deprecated attribute at each sign-in.
-    logging.getLogger("mail.log").setLevel(logging.ERROR)
+    # aiosmtpd warns of its own deprecated attribute at each sign-in, and logs the refused handshake as an error.
+    logging.getLogger("mail.log").setLevel(logging.CRITICAL)
     with tempfile.TemporaryDirectory() as directory:
         check(pathlib.Path(sys.argv[1]), pathlib.Path(directory))
