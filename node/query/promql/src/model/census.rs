@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use itertools::Itertools;
-use oteld_columnar::model::{MetricKind, TENANT_LABEL};
+use oteld_columnar::model::{Metric, MetricKind, TENANT_LABEL};
 use oteld_columnar::scan::{ScanBudget, SeriesSamples};
 use oteld_env::cancellation_point;
 use oteld_query_foundation::QueryError;
@@ -102,14 +101,24 @@ impl Census {
             bytes += service.presences.add(sender.site, sender.instance, periods(found));
         }
         if is_one_name {
-            bytes += service.metrics.add(sender.instance, xxh3_64(metric.name.as_bytes()), found);
+            bytes += service.metrics.add(
+                sender.instance,
+                xxh3_64(metric.name.as_bytes()),
+                metric,
+                found.times_unix_nano,
+            );
         }
         // All processes that report a host's totals have its boot time as their start time.
         if !labels.has_own_instance() && !metric.kind.is_delta() && !is_relayed(found.series) {
             let hash = xxh3_64_with_seed(metric.name.as_bytes(), labels.anonymous_hash());
-            for start in found.start_times_unix_nano.iter().dedup().filter(|start| **start != 0) {
-                let key = xxh3_64_with_seed(&start.to_le_bytes(), hash);
-                bytes += service.starts.add(key, stream_of(found.series), found);
+            let mut times = found.times_unix_nano;
+            for starts in found.start_times_unix_nano.chunk_by(u64::eq) {
+                cancellation_point();
+                let of_start = times.split_off(..starts.len()).expect("each point has both times");
+                if starts[0] != 0 {
+                    let key = xxh3_64_with_seed(&starts[0].to_le_bytes(), hash);
+                    bytes += service.starts.add(key, stream_of(found.series), metric, of_start);
+                }
             }
         }
         if bytes > 0 {
@@ -231,15 +240,14 @@ impl Sighting {
 }
 
 impl Sightings {
-    /// Offers a series to the sample. Returns the growth of its memory in bytes.
+    /// Offers some points of a series to the sample. Returns the growth of its memory in bytes.
     #[inline]
-    fn add(&mut self, key: u64, variant: u64, found: &SeriesSamples<'_>) -> usize {
+    fn add(&mut self, key: u64, variant: u64, metric: &Metric, times_unix_nano: &[u64]) -> usize {
         let count = self.0.len();
         if count == SIGHTINGS_MAX && self.0.last_key_value().is_some_and(|(last, _)| *last < (key, variant)) {
             return 0;
         }
-        let lifetime = Run::over(found.times_unix_nano.iter().map(|time| millis(*time)));
-        let metric = &found.series.metric;
+        let lifetime = Run::over(times_unix_nano.iter().map(|time| millis(*time)));
         let sighting = self.0.entry((key, variant)).or_insert_with(|| {
             let is_counter = is_cumulative_counter(metric.kind);
             Box::new(Sighting { metric: metric.name.clone(), is_counter, lifetime })

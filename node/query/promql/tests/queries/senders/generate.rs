@@ -197,25 +197,13 @@ impl Scenario {
         use Style::*;
         let adds_up = matches!(self.style, Delta | DeltaWithConstantStart);
         let is_mixed = self.style == NoStartTime && self.has_equal_replicas();
-        // These replicas look like one process in each gateway's stream, or like one for each gateway.
-        let hides_gateways =
-            self.has_equal_replicas() && (self.style == Relayed || self.has_simultaneous_exports());
-        let has_own_starts = self.has_fixed_starts() && !hides_gateways;
         self.gateways == Gateways::Transparent && !is_mixed
-            || self.style != IntervalsAsCumulative && (self.has_id() || has_own_starts || adds_up)
+            || self.style != IntervalsAsCumulative && (self.has_id() || self.has_fixed_starts() || adds_up)
     }
 
     /// Returns whether several replicas send equal resources.
     pub(super) fn has_equal_replicas(&self) -> bool {
         self.naming == Naming::Nothing && self.replicas > 1
-    }
-
-    /// Returns whether two replicas export within 100 ms of each other.
-    fn has_simultaneous_exports(&self) -> bool {
-        let exports = self.processes.iter().flat_map(|process| &process.exports);
-        let mut times = Vec::from_iter(exports.map(|(time, _)| *time));
-        times.sort_by(f64::total_cmp);
-        times.windows(2).any(|pair| pair[1] - pair[0] <= 0.1)
     }
 
     /// Returns whether all points of a process have one start time.
