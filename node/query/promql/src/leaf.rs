@@ -20,7 +20,7 @@ use super::merge::insert_marker;
 use super::model::doubts::{Doubt, keeps_decreasing, rollup_keeps_decreasing};
 use super::model::ha_counters;
 use super::model::instants::millis;
-use super::model::writers::{Arrival, Extent};
+use super::model::writers::Arrival;
 use super::model::{Lane, each_lane, with_margin};
 use super::promotion::Promotion;
 use super::rollup::{self, Access, Histories, History, RollupSpan};
@@ -265,7 +265,7 @@ impl SeriesCollector<'_> {
         let budget = self.context.budget;
         let stream = stream_of(found);
         let source = self.sources.intern(found, budget)?;
-        let writers = lane.map_or(samples.writers, |lane| Extent::of(lane.writers));
+        let writers = lane.map_or(samples.writers, Lane::extent);
         let runs = lane.map_or(Vec::new(), Lane::runs);
         budget.reserve(labels.bytes() + samples.heap_bytes() + runs.capacity() * size_of::<Run>())?;
         grow(&mut self.series, 1, budget)?;

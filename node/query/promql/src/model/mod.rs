@@ -42,7 +42,7 @@ use self::instants::millis;
 use self::newcomers::{Births, Newcomer};
 use self::resets::Resets;
 use self::runs::Run;
-use self::writers::{Arrival, Writer, Writers};
+use self::writers::{Arrival, Extent, Writer, Writers};
 use crate::translate::is_untyped_prometheus;
 
 /// How far the context of a point reaches in both directions: 7.5 minutes, as for the selection among HA replicas.
@@ -89,6 +89,13 @@ pub(crate) struct Lane<'a> {
 }
 
 impl Lane<'_> {
+    /// Returns the time that the writers cover. It includes their successors in the margin, or the front would give the lane to
+    /// a replica that starts before the next point.
+    pub(crate) fn extent(&self) -> Extent {
+        let times = self.context.times_unix_nano;
+        Extent::of(self.writers).until(millis(times[times.len() - 1]))
+    }
+
     /// Returns the runs that have some of `points`.
     pub(crate) fn runs(&self) -> Vec<Run> {
         let times = self.points.times_unix_nano;

@@ -48,9 +48,12 @@ impl Run {
         }
     }
 
-    /// Divides points at each pause that is longer than twice the interval before it, or than the margin.
+    /// Divides points at each pause that is longer than twice the interval before it, or than the margin. A point that
+    /// starts a counter at its own time begins a run too.
     pub(super) fn all(points: &SeriesSamples<'_>) -> Vec<Run> {
         let times = points.times_unix_nano;
+        let has_starts = is_cumulative(points.series.metric.kind);
+        let is_own_start = |row: usize| points.start_times_unix_nano[row] == times[row];
         let mut runs = Vec::with_capacity(1);
         let mut first = 0;
         for end in 1..=times.len() {
@@ -59,14 +62,13 @@ impl Run {
                 millis(pause) >= MARGIN_MS
                     || end >= first + 2 && pause > 2 * (times[end - 1] - times[end - 2]) + PAUSE_NANOS_MIN
             };
-            if times.get(end).is_none_or(is_pause) {
+            if times.get(end).is_none_or(is_pause)
+                || has_starts && is_own_start(end) && !is_own_start(end - 1)
+            {
                 cancellation_point();
                 let run = Run::over(times[first..end].iter().map(|time| millis(*time)));
                 let start_ms = known_start(points.start_times_unix_nano[first], run.first_ms);
-                runs.push(Run {
-                    start_ms: start_ms.filter(|_| is_cumulative(points.series.metric.kind)),
-                    ..run
-                });
+                runs.push(Run { start_ms: start_ms.filter(|_| has_starts), ..run });
                 first = end;
             }
         }

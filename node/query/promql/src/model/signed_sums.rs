@@ -7,24 +7,23 @@ use itertools::Itertools;
 
 use super::Lane;
 use super::neighbours::Reading;
-use super::writers::Extent;
 use crate::{LeafSeries, is_stale};
 
 /// Returns whether `sum`, which was extracted from `lane`, is signed.
 #[inline]
 pub(crate) fn is_signed(sum: &LeafSeries, lane: &Lane<'_>) -> bool {
     let readings = lane.points.rows().filter_map(|row| Reading::of(&lane.points, row));
-    !Extent::of(lane.writers).is_unknown()
-        && falls(sum)
+    !lane.extent().is_unknown()
+        && falls(sum, i64::MIN)
         && !falls_between_births(readings.map(|point| (point.time_ms, point.count)), lane.births)
 }
 
-/// Returns whether a series decreases without a birth, also among the samples that rollups omit.
-pub(crate) fn falls(series: &LeafSeries) -> bool {
+/// Returns whether a series decreases without a birth after `after_ms`, also among the samples that rollups omit.
+pub(crate) fn falls(series: &LeafSeries, after_ms: i64) -> bool {
     let samples = series.times.iter().copied().zip(series.values.iter().copied());
-    series.omitted.iter().any(|omitted| omitted.hidden_resets > 0)
-        || !series.values.is_sorted()
-            && falls_between_births(samples.filter(|(_, value)| !is_stale(*value)), &series.births)
+    let later = samples.filter(|(time_ms, value)| *time_ms > after_ms && !is_stale(*value));
+    series.omitted.iter().any(|omitted| omitted.before_ms > after_ms && omitted.hidden_resets > 0)
+        || !series.values.is_sorted() && falls_between_births(later, &series.births)
 }
 
 fn falls_between_births(samples: impl Iterator<Item = (i64, f64)>, births: &[i64]) -> bool {

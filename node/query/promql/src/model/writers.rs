@@ -77,6 +77,11 @@ impl Extent {
         }
     }
 
+    /// Makes this extent last until `last_ms` at least.
+    pub(super) fn until(self, last_ms: i64) -> Self {
+        if self.is_unknown() { self } else { Extent { last_ms: self.last_ms.max(last_ms), ..self } }
+    }
+
     pub(crate) fn is_unknown(&self) -> bool {
         self.first_start_unix_nano == 0
     }
@@ -318,7 +323,7 @@ fn step_to(found: &SeriesSamples<'_>, row: usize) -> Option<Step> {
 /// is from another that ran at the same time.
 fn continues_previous(found: &SeriesSamples<'_>, row: usize) -> bool {
     let Some(step @ Step { from, to }) = step_to(found, row) else { return false };
-    if to.start_ms.is_none() || step.claims_restart() {
+    if to.start_ms.is_none() || !step.changes_start() || step.claims_restart() {
         return false;
     }
     let has_id = has_own_instance(&found.series.resource);

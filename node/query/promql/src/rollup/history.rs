@@ -173,13 +173,15 @@ impl History {
         let [sum_labels, count_labels] =
             [Part::Sum, Part::Count].map(|part| names.labels(&Labels::default(), part));
         let may_be_signed = |(labels, sum): &&mut (Labels, LeafSeries)| {
-            *labels == sum_labels && !sum.writers.is_unknown() && signed_sums::falls(sum)
+            *labels == sum_labels && !sum.writers.is_unknown() && signed_sums::falls(sum, i64::MIN)
         };
         let sums = Vec::from_iter(read.series.iter_mut().filter(may_be_signed));
         if !sums.is_empty() {
             let counts =
                 self.concatenate(names, raw, |labels| *labels == count_labels, selector, (budget, memory))?;
-            let is_signed = !counts.series.iter().any(|(_, count)| signed_sums::falls(count));
+            // Raw points lack the births before the windows.
+            let start_ms = selector.windows.start_ms();
+            let is_signed = !counts.series.iter().any(|(_, count)| signed_sums::falls(count, start_ms));
             sums.into_iter().for_each(|(_, sum)| sum.is_signed = is_signed);
         }
         Ok(read)

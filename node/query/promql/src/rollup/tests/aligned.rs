@@ -42,14 +42,16 @@ impl Sender {
         Outputs { of_rollups, of_raw: execute(&self.set, raw) }
     }
 
-    /// Returns the first of the steps from `end_ms` on whose margin does not end with the first point of a process. Until its
-    /// next point, raw points cannot tell a restart from a second replica.
+    /// Returns the first of the steps from `end_ms` on whose scan ends long after the last restart. Until the earlier process has
+    /// missed a point, raw points cannot tell a restart from a second replica.
     fn decided_end_ms(&self, end_ms: i64, step_ms: i64) -> i64 {
         let is_decided = |end_ms: &i64| {
             let read = self.points.partition_point(|point| point.time_unix_nano <= nanos(end_ms + MARGIN_MS));
-            let last_starts =
-                self.points[..read].iter().rev().take(2).map(|point| point.start_time_unix_nano);
-            self.kind.is_delta() || last_starts.dedup().count() < 2
+            let Some((last, earlier)) = self.points[..read].split_last() else { return true };
+            let replaced =
+                earlier.iter().rfind(|point| point.start_time_unix_nano != last.start_time_unix_nano);
+            self.kind.is_delta()
+                || replaced.is_none_or(|point| point.time_unix_nano + nanos(MARGIN_MS) <= last.time_unix_nano)
         };
         (end_ms..).step_by(step_ms as usize).find(is_decided).unwrap()
     }
@@ -85,10 +87,10 @@ fn check(seed: u64, kind: MetricKind) {
     let random = &Random::from_seed(seed);
     let resolution = pick(random, &Resolution::ALL);
     let mut points = random_points(random, kind, START_MS + 21 * HOUR_MS..START_MS + 28 * HOUR_MS);
-    // The last process has a second point.
+    // The last restart is decided too.
     let last = points[points.len() - 1].clone();
     points.extend(
-        (!kind.is_delta()).then(|| Point { time_unix_nano: last.time_unix_nano + nanos(MINUTE_MS), ..last }),
+        (!kind.is_delta()).then(|| Point { time_unix_nano: last.time_unix_nano + nanos(MARGIN_MS), ..last }),
     );
     let sender = Sender { kind, set: rolled_up(rows(kind, points.clone()), resolution), points, resolution };
     let bucket_ms = resolution.millis();
@@ -118,7 +120,7 @@ fn check(seed: u64, kind: MetricKind) {
 
 #[test]
 fn a_sender_that_restarts_around_pauses_is_one_writer() {
-    for seed in [1, 80, 990, 1210, 1594, 1923, 1962] {
+    for seed in [1, 80, 224, 990, 1210, 1594, 1923, 1962] {
         check(seed, KINDS[seed as usize % KINDS.len()]);
     }
     check(13_926_215_458_796_936_930, MetricKind::Gauge);

@@ -154,19 +154,12 @@ fn check_truth(seed: u64) -> Result<(), TestCaseError> {
         .map_err(|error| TestCaseError::fail(format!("{}: {error}", describe(&scenario))))
 }
 
-/// Returns whether a step meets the limit "rates around the start or end of a process or counter can depend on the range".
-fn rate_depends_on_range(scenario: &Scenario, query: &str, now: f64) -> bool {
-    let has_skewed_clock = scenario.style == Style::StartInMicroseconds;
-    let is_behind_gateways = scenario.gateways != Gateways::Transparent;
-    let mut edges = scenario.processes.iter().flat_map(|process| {
-        let first =
-            if query == FAILURES { scenario.first_failure(process) } else { Some(process.exports[0].0) };
-        first.into_iter().chain((has_skewed_clock && scenario.has_equal_replicas()).then(|| process.last()))
-    });
-    let around = now - RANGE - 3.0 * scenario.interval..=now;
-    (is_behind_gateways || has_skewed_clock || scenario.has_equal_replicas())
-        && query.contains('[')
-        && edges.any(|time| around.contains(&time))
+/// Returns whether a step meets the limit on first errors behind gateways: the points after an instant query can date them.
+fn has_undated_failures(scenario: &Scenario, query: &str, now: f64) -> bool {
+    let mut first_failures = scenario.processes.iter().filter_map(|process| scenario.first_failure(process));
+    query == FAILURES
+        && scenario.gateways != Gateways::Transparent
+        && first_failures.any(|time| (now - RANGE..=now).contains(&time))
 }
 
 /// Compares instant queries with the steps of range queries, unless they are `exempt`.
@@ -206,9 +199,15 @@ fn check_steps(seed: u64, exempt: fn(&Scenario, &str, f64) -> bool) -> Result<()
 /// In these scenarios, a process is behind gateways, and restarts or changes its gateway near the end of a range.
 #[test]
 fn gateways_are_merged_in_short_ranges_too() {
-    for seed in [1288, 2066, 3730, 4673] {
+    for seed in [1288, 1972, 2066, 3730, 4673] {
         check_steps(seed, |_, _, _| false).unwrap();
     }
+}
+
+/// A replica starts between two points of another one, each of whose points has a new start time.
+#[test]
+fn a_lane_stays_occupied_by_a_writer_after_the_range() {
+    check_steps(895_002_170_202_836_494, |_, _, _| false).unwrap();
 }
 
 /// The third replica appears between two points of the first, which is not the last one to have reported.
@@ -248,6 +247,6 @@ proptest! {
 
     #[test]
     fn an_instant_query_equals_its_step_of_a_range_query(seed: u64) {
-        check_steps(seed, rate_depends_on_range)?;
+        check_steps(seed, has_undated_failures)?;
     }
 }
