@@ -104,7 +104,9 @@ async fn copy_window(
         let traces = own.or(selected.continued.get(&window_of(row)));
         traces.into_iter().flatten().any(|(id, _)| *id == row.span.trace_id)
     });
-    store.append_to(&Tenant::default().sampled(), RequestId(window.0.into()), copies).await;
+    if !copies.is_empty() {
+        store.append_to(&Tenant::default().sampled(), RequestId(window.0.into()), copies).await;
+    }
     selected
 }
 
@@ -266,7 +268,7 @@ async fn traces_that_pause_are_retained_or_dropped_whole() {
                     span.start_time_unix_nano = last.start_unix_nano() + 3600 * SECOND;
                     span.end_time_unix_nano = span.start_time_unix_nano;
                 }
-                store.append(RequestId(1), by_shard(&late, |_| true)).await;
+                store.append(RequestId(u128::MAX), by_shard(&late, |_| true)).await;
                 rows.extend(late.clone());
                 expected.extend(late);
             }
