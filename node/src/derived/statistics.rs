@@ -60,6 +60,10 @@ fn is_recent(window: Window, now_unix_nano: u64) -> bool {
     now_unix_nano <= window.end_unix_nano().saturating_add(RECENT_NANOS)
 }
 
+fn is_finished(minute: Minute, now_unix_nano: u64) -> bool {
+    minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now_unix_nano
+}
+
 /// Counters of the task.
 #[derive(Debug, Default)]
 pub struct StatisticsCounters {
@@ -303,7 +307,7 @@ impl StatisticsWriter {
         }
         let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
         let outdated = &mut changes.outdated;
-        let is_finished = |minute: &Minute| minute.end_unix_nano() + EXPORT_DELAY_NANOS <= now;
+        let is_finished = |minute: &Minute| is_finished(*minute, now);
         let check = Check { time_unix_nano: now, is_exhaustive: outdated.iter().all(is_finished) };
         outdated.retain(is_finished);
         outdated.retain(|minute| {
@@ -341,7 +345,7 @@ impl StatisticsWriter {
         self.store_zeros(tenant, signal, window, now).await
     }
 
-    /// Computes the stored minutes again that an unsettled deletion has changed, given the event times of the rows that it has
+    /// Computes the minutes again that an unsettled deletion has changed, given the event times of the rows that it has
     /// removed. No computation from before the deletion may still be running.
     pub(crate) async fn follow_deletion(
         &self,
@@ -356,14 +360,25 @@ impl StatisticsWriter {
         // A span also affects the calls of its children, which can be in an adjacent window.
         let affected = deleted.start.saturating_sub(Minute::NANOS)..deleted.end.saturating_add(Window::NANOS);
         let stored = self.checkpoints(tenant, signal, &affected, false).await?.counts.into_keys();
-        for window in BTreeSet::from_iter(stored.map(|minute| minute.window())) {
+        let mut windows = BTreeSet::from_iter(stored.map(|minute| minute.window()));
+        // Imported statistics have no checkpoints until a round has found their rows.
+        let is_enabled = !self.interval.is_zero();
+        if is_enabled {
+            let request = VersionsRequest { signal, time_unix_nano: deleted.clone() };
+            windows.extend(due_times(&self.data.query(tenant, request).await?).into_keys());
+        }
+        let floor = self.data.ingest.floor(tenant, Signal::Metrics);
+        for window in windows.split_off(&Window::of(floor)) {
             let _pin = self.view.pin_tombstones();
             let now = self.data.now_unix_nanos();
             let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
             let mut checkpoints = self.checkpoints(tenant, signal, &time_unix_nano, true).await?;
             checkpoints.discard_since_deletion(&deleted, tombstone.created_unix_nano);
             let mut changes = self.changes(tenant, signal, time_unix_nano, &mut checkpoints).await?;
-            changes.outdated.retain(|minute| checkpoints.counts.contains_key(minute));
+            changes.outdated.retain(|minute| {
+                checkpoints.counts.contains_key(minute)
+                    || is_enabled && changes.losses.is_deleted(*minute) && is_finished(*minute, now)
+            });
             self.store_outdated(tenant, signal, &changes, now).await?;
         }
         Ok(())

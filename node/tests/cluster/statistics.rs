@@ -412,20 +412,24 @@ async fn erased_deletion_has_lowered_its_statistics_and_spared_imported_ones() {
         original.store(export, Way::Grpc).await;
     }
     until_stored(&original, &json!([["db", 3, 0, 0], ["user", "db", 3, 0]])).await;
-    let files = dir.path().join("files").display().to_string();
+    let [files, backup] = ["files", "backup"].map(|name| dir.path().join(name).display().to_string());
     original.expect_ctl(&format!("export metrics {files}"), 0, &["exported"]);
+    original.expect_ctl(&format!("backup {backup}"), 0, &[]);
 
-    // No round of the job helps, and the first minute has no spans here.
-    let (_node, front) = single_node(&dir.path().join("copy"), &["statistics.interval=30d"]).await;
+    // Only the backup has checkpoints. No round of the job helps, and the first minute has no spans in the copies.
     let import = format!("import {files}/metrics-00001.jsonl.zst --state-dir {}", dir.path().display());
-    front.expect_ctl(&import, 0, &[]);
-    for export in [&kept, &deleted] {
-        front.store(export, Way::Grpc).await;
+    for (name, command) in [("imported", import), ("restored", format!("restore {backup} --signal metrics"))]
+    {
+        let (_node, front) = single_node(&dir.path().join(name), &["statistics.interval=30d"]).await;
+        front.expect_ctl(&command, 0, &[]);
+        for export in [&kept, &deleted] {
+            front.store(export, Way::Grpc).await;
+        }
+        let query = "sum(increase(traces_spanmetrics_calls_total[12h]))";
+        assert_eq!(front.prometheus_value(query).await, Ok(3.0), "{name}");
+        front.expect_ctl(&format!(r#"delete traces {{trace:id="{:032x}"}} --yes --wait"#, 3), 0, &["erased"]);
+        assert_eq!(front.prometheus_value(query).await, Ok(2.0), "{name}");
     }
-    let count = async || front.prometheus_value("sum(increase(traces_spanmetrics_calls_total[12h]))").await;
-    assert_eq!(count().await, Ok(3.0));
-    front.expect_ctl(&format!(r#"delete traces {{trace:id="{:032x}"}} --yes --wait"#, 3), 0, &["erased"]);
-    assert_eq!(count().await, Ok(2.0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

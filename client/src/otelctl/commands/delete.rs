@@ -183,7 +183,7 @@ async fn has_other_owner(client: &Client, global: &GlobalOptions, ids: &[u64]) -
 /// Names the copies that no node erases. Returns false if the object store has objects of lost replicas.
 async fn report_remaining_copies(client: &Client) -> bool {
     eprintln!(
-        "note: erasure does not reach backups, the series that recording rules have written, or the old versions that a bucket \
+        "note: erasure does not reach backups, labels that a rule has rewritten, or the old versions that a bucket \
          keeps"
     );
     let warning = match client.orphans().await {
