@@ -110,7 +110,8 @@ mod tests {
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             let changes_until = |time_ms: u64| changes_ms.iter().filter(|change_ms| **change_ms <= time_ms).count();
-            let (lease, copy) = (Lease::default(), Cell::new(0));
+            let lease = Lease::default();
+            let copy = Cell::new(0);
             let confirm = async |(start_ms, delay_ms): &(u64, u64)| {
                 sleep(Duration::from_millis(*start_ms)).await;
                 let started = Instant::now();

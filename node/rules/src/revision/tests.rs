@@ -361,7 +361,7 @@ fn step_that_cannot_be_evaluated_is_reported() {
 }
 
 #[test]
-fn only_an_edit_of_its_meaning_gives_a_rule_a_new_load_time() {
+fn only_a_change_of_meaning_renews_the_load_time() {
     let load = |rules: &str, previous: &[Group], now_ms| {
         let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().groups;
         set_load_times(&mut groups, previous, now_ms);

@@ -187,13 +187,12 @@ mod tests {
     }
 
     fn line(id: usize, time_unix_nano: u64) -> Entry {
-        let (metadata, parsed) = (Labels::new(), Labels::new());
         Entry {
             time_unix_nano,
             line: String::new(),
             stream: Arc::default(),
-            metadata,
-            parsed,
+            metadata: Labels::new(),
+            parsed: Labels::new(),
             key: (RequestId(id as u128), 0),
         }
     }
@@ -227,7 +226,8 @@ mod tests {
 
     #[test]
     fn lines_before_the_initial_limit_never_follow() {
-        let (mut cursor, mut store) = (Cursor::new(0), Store::default());
+        let mut cursor = Cursor::new(0);
+        let mut store = Store::default();
         let backlog = Vec::from_iter((90..100).map(|second| second * SECOND));
         assert_eq!(store.poll(&mut cursor, 100 * SECOND, &backlog, 3, true), (vec![7, 8, 9], 0));
         let new = [92, 98, 100, 100, 101, 102].map(|second| second * SECOND);
@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn fast_sender_clock_hides_no_lines() {
-        let (mut cursor, mut store) = (Cursor::new(0), Store::default());
+        let mut cursor = Cursor::new(0);
+        let mut store = Store::default();
         assert_eq!(
             store.poll(&mut cursor, 100 * SECOND, &[99 * SECOND, 105 * SECOND], 1, true),
             (vec![1], 0)
