@@ -203,7 +203,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("admin", "tenancy unsettled peers auth metadata_sync gatherer"),
             ("console", ""),
             ("jobs", "cluster_view readiness peers"),
-            ("derived", "tenancy cluster_view unsettled write read jobs gatherer"),
+            ("derived", "tenancy cluster_view unsettled write read jobs gatherer admin"),
             ("deletion", "tenancy unsettled parameters auth read derived gatherer admin"),
             ("usage", "tenancy auth read gatherer admin jobs"),
             ("doctor", "read gatherer admin"),

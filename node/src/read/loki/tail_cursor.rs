@@ -47,7 +47,7 @@ impl Cursor {
         Cursor {
             start,
             has_begun: false,
-            unread: Vec::from([start..u64::MAX]),
+            unread: Vec::from_iter(std::iter::once(start..u64::MAX)),
             sent: BTreeSet::new(),
             sent_max: SENT_MAX,
             remembered_from: 0,
