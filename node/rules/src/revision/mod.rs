@@ -54,6 +54,9 @@ pub trait History: Backend {
     fn is_shared(&self, metric: &str) -> bool;
 
     fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool;
+
+    /// Returns the event time before which retention may have removed rows that `rule` reads.
+    fn expired_ms(&self, rule: &Rule, group: &Group) -> i64;
 }
 
 /// The outcome of a revision, for [`GroupState::apply`].
@@ -133,7 +136,9 @@ impl<B: History> Reviser<B> {
             let Some(floor_ms) = floor_ms(&rules, state).map(|time_ms| time_ms - offset_ms) else { continue };
             let backlog = self.backlogs.entry(key).or_default();
             let start_ms = backlog.start_ms(rule.language, floor_ms, tick.query_ms);
-            let oldest_ms = tick.query_ms - LATENESS_MS_MAX - POINT_REACH_MS;
+            // Results must outlive their rows, so a step leaves half of a short retention for the range of its query.
+            let retained_ms = i64::midpoint(self.backend.expired_ms(rule, group), tick.query_ms);
+            let oldest_ms = retained_ms.max(tick.query_ms - LATENESS_MS_MAX - POINT_REACH_MS);
             let steps = schedule.steps(start_ms.max(oldest_ms), tick.query_ms);
             if steps.steps() == 0 {
                 continue;

@@ -34,6 +34,7 @@ struct Storage {
     written: BTreeMap<Labels, BTreeMap<i64, f64>>,
     corrections: usize,
     is_down: bool,
+    expired_ms: i64,
     failing_ms: Option<i64>,
     silenced_ms: Option<RangeInclusive<i64>>,
 }
@@ -139,6 +140,10 @@ impl History for Shared {
 
     fn is_shared(&self, _: &str) -> bool {
         false
+    }
+
+    fn expired_ms(&self, _: &Rule, _: &Group) -> i64 {
+        self.0.lock().expired_ms
     }
 
     fn was_silenced(&self, _: &Labels, time_ms: i64) -> bool {
@@ -345,6 +350,15 @@ fn episodes_before_the_rule_or_within_a_silence_do_not_fire() {
     world.storage.0.lock().silenced_ms = Some(START_MS + 9 * MINUTE..=START_MS + 12 * MINUTE);
     let world = world.run(40);
     assert!(world.firing.is_empty() && world.stored("ALERTS", "firing", 10).contains_key(&0));
+}
+
+#[test]
+fn recorded_samples_outlive_their_rows() {
+    let mut world = World::new(0, &[error(10, 0)]).run(40);
+    world.storage.0.lock().events.clear();
+    world.storage.0.lock().expired_ms = START_MS + 11 * MINUTE;
+    world.step(Fault::Failover);
+    assert_eq!(world.stored("sum", "", 11), [(0, 1)].into());
 }
 
 #[test]

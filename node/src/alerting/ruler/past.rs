@@ -5,10 +5,11 @@ use std::ops::RangeInclusive;
 use oteld_query::QueryError;
 use oteld_query::logql::{QueryResult, QueryTime, Samples};
 use oteld_query::promql::{Data, Labels, Matcher, MatrixSeries, Plan, QueryOutput, Sample, Timeline};
-use oteld_rules::{Group, History, Language, Query, RuleKind};
+use oteld_rules::{Group, History, Language, Query, Rule, RuleKind};
 
 use super::backend::{GroupBackend, Written};
 use super::catalog::GroupId;
+use super::revisions::signals_of;
 use crate::read::execute;
 use crate::read::leaf_client::{LeafOptions, QueryOutcome};
 use crate::tenancy::TenantView;
@@ -56,6 +57,21 @@ impl History for GroupBackend {
                 && group.rules.iter().any(|rule| rule.kind == RuleKind::Recording && rule.name == metric)
                 && times(id, group).meets(own)
         })
+    }
+
+    fn expired_ms(&self, rule: &Rule, group: &Group) -> i64 {
+        let state = self.ruler.local.view.state();
+        let now_unix_nano = self.ruler.env.clock.now_unix_nanos();
+        let mut expired_unix_nano = 0;
+        for tenant in self.view(&group.source_tenants).tenants() {
+            for signal in signals_of(rule.language) {
+                let deletions = state.tombstones.of_tenant(&tenant.0, *signal).map(|of| &of.deletion);
+                let ends = deletions.filter(|of| !of.is_request()).map(|of| of.range_at(now_unix_nano).end);
+                expired_unix_nano =
+                    ends.fold(state.storage_floor(&tenant.0, *signal), u64::max).max(expired_unix_nano);
+            }
+        }
+        (expired_unix_nano / 1_000_000) as i64
     }
 
     fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool {

@@ -146,7 +146,7 @@ impl RevisionTask {
 }
 
 /// Returns the signals that an expression can read. A semi-join reads the other kind of records.
-fn signals_of(language: Language) -> &'static [Signal] {
+pub(super) fn signals_of(language: Language) -> &'static [Signal] {
     match language {
         Language::PromQl => &[Signal::Metrics],
         Language::LogQl | Language::TraceQl => &[Signal::Logs, Signal::Traces],
