@@ -52,6 +52,7 @@ pub mod deletion;
 pub mod copy_search;
 pub mod export;
 pub mod usage;
+pub mod senders;
 pub mod result_cache;
 mod dispatch;
 mod restriction;

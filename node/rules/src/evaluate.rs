@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_query::QueryError;
 use oteld_query::promql::{LOOKBACK_MS, Labels, Sample};
+use oteld_query::senders::SendersRequest;
 
 use crate::erasure::Erasures;
 use crate::expand::{Expander, Expansion};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
-use crate::health::{self, Check, Finding};
+use crate::health::{self, Check, Finding, SENDERS_EXPRESSION};
+use crate::lost_data::Resolutions;
 use crate::series::{self, Output};
 use crate::state::{GroupState, RuleState, is_outage};
+use crate::stopped_senders::SenderWatch;
 
 /// The longest downtime of all fronts after which alerts are restored. Same as Prometheus' default.
 const OUTAGE_TOLERANCE_MS: i64 = 3_600_000;
@@ -77,6 +80,16 @@ pub trait Backend: Sync {
     /// Runs a query. It must fail with [`Unavailable`](oteld_query::QueryErrorKind::Unavailable) if the result may be partial.
     fn query(&self, query: Query) -> impl Future<Output = Result<Answer, QueryError>> + Send;
 
+    /// Lists the services with rows, and fails like [`Backend::query`]. See [`Query::source_tenants`].
+    fn senders(
+        &self,
+        request: SendersRequest,
+        source_tenants: &[String],
+    ) -> impl Future<Output = Result<BTreeSet<String>, QueryError>> + Send;
+
+    /// Returns the expressions of the tenant's rules that record `metric`.
+    fn expressions_of(&self, metric: &str) -> Vec<String>;
+
     /// Stores samples with their times in Unix milliseconds. Later queries must see them.
     fn write(
         &self,
@@ -116,6 +129,7 @@ pub struct Evaluator<B> {
     default_offset_ms: i64,
     /// The series of each rule that may be stored without a stale marker.
     open_series: BTreeMap<RuleKey, BTreeSet<Labels>>,
+    senders: SenderWatch,
 }
 
 /// The parameters of one evaluation of a group.
@@ -136,7 +150,13 @@ impl Tick<'_> {
 impl<B: Backend> Evaluator<B> {
     /// `default_offset_ms` applies if the group has no `query_offset`.
     pub fn new(backend: B, external: External, default_offset_ms: i64) -> Self {
-        Evaluator { backend, external, default_offset_ms, open_series: BTreeMap::new() }
+        Evaluator {
+            backend,
+            external,
+            default_offset_ms,
+            open_series: BTreeMap::new(),
+            senders: SenderWatch::default(),
+        }
     }
 
     /// Evaluates all rules for `time_ms`, and records their errors in the result. `previous` is the default state if there
@@ -255,7 +275,7 @@ impl<B: Backend> Evaluator<B> {
     }
 
     async fn alert(
-        &self,
+        &mut self,
         rule: &Rule,
         state: &mut RuleState,
         tick: Tick<'_>,
@@ -267,12 +287,17 @@ impl<B: Backend> Evaluator<B> {
                 let alerts = health::alerts(rule, self.backend.findings(check), tick.time_ms);
                 Ok(Expansion { alerts, omitted: 0 })
             }
+            None if rule.expression == SENDERS_EXPRESSION => {
+                let alerts = self.senders.alerts(&self.backend, rule, state, tick.time_ms).await;
+                alerts.map(|alerts| Expansion { alerts, omitted: 0 })
+            }
             None => self.current_alerts(rule, state, tick).await,
         };
         state.track_outage(lacks_input || current.as_ref().is_err_and(is_outage), tick.time_ms);
         let Expansion { alerts, omitted } = current?;
         state.track_storm(omitted, tick.time_ms);
         state.advance(rule, alerts, tick.time_ms);
+        Resolutions { backend: &self.backend, rule, tick }.review(state).await;
         Ok(series::of_alerts(state))
     }
 

@@ -1,6 +1,7 @@
-//! The built-in group whose alerts report what would otherwise fail in silence.
+//! The built-in groups whose alerts report what would otherwise fail in silence.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use oteld_query::promql::Labels;
 
@@ -9,19 +10,26 @@ use crate::group::{Group, Rule, RuleKind};
 use crate::notification::OPEN_PER_NAME_MAX;
 use crate::state::{Alert, AlertState, GroupState, RuleState};
 
-pub const HEALTH_GROUP: &str = "health";
+/// The first reads only memory, so that it works while storage is down.
+pub const HEALTH_GROUPS: [&str; 2] = ["health", "senders"];
 
-/// Marks the alerts of this group.
+/// Marks the alerts of these groups.
 pub(crate) const HEALTH_LABEL: &str = "oteld_health";
+
+/// Like that of a [`Check`], it is valid in no query language.
+pub(crate) const SENDERS_EXPRESSION: &str = "stopped_senders()";
 
 const SUMMARY: &str = "summary";
 /// An error quotes names that senders choose.
 const SUMMARY_BYTES_MAX: usize = 1024;
 const INTERVAL_MS_MAX: i64 = 10_000;
+const SENDERS_INTERVAL_MS: i64 = 60_000;
+/// A group is stalled if it is this far behind, besides two intervals. A failover and a query's timeout take less.
+const STALL_MS: i64 = 3 * 60_000;
 /// Receivers restart and limit their rates, and retries cover that.
 const DESTINATION_FOR_MS: i64 = 5 * 60_000;
 
-/// What a rule of the group looks for.
+/// What a rule of the first group looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     RuleFailing,
@@ -49,6 +57,10 @@ impl Check {
     }
 }
 
+pub(crate) fn is_built_in(rule: &Rule) -> bool {
+    Check::of(rule).is_some() || rule.expression == SENDERS_EXPRESSION
+}
+
 /// An instance of the condition of a [`Check`].
 #[derive(Clone, Debug)]
 pub struct Finding {
@@ -56,21 +68,40 @@ pub struct Finding {
     pub summary: String,
 }
 
-/// Returns the group, given the default interval of the others.
-pub fn health_group(default_interval_ms: i64) -> Group {
+/// Returns the groups, given the default interval of the others.
+pub fn health_groups(default_interval_ms: i64) -> [Group; 2] {
     let rule = |check: Check| Rule {
         for_ms: if check == Check::DestinationFailing { DESTINATION_FOR_MS } else { 0 },
         ..Rule::promql(RuleKind::Alerting, format!("{check:?}"), check.expression().to_owned())
     };
-    let group = Group::new(HEALTH_GROUP.to_owned(), Check::ALL.map(rule).into());
-    Group { interval_ms: Some(default_interval_ms.min(INTERVAL_MS_MAX)), ..group }
+    let senders = Rule::promql(RuleKind::Alerting, "SenderStopped".to_owned(), SENDERS_EXPRESSION.to_owned());
+    let group = |name: &str, interval_ms, rules| Group {
+        interval_ms: Some(interval_ms),
+        ..Group::new(name.to_owned(), rules)
+    };
+    [
+        group(HEALTH_GROUPS[0], default_interval_ms.min(INTERVAL_MS_MAX), Check::ALL.map(rule).into()),
+        group(HEALTH_GROUPS[1], SENDERS_INTERVAL_MS, vec![senders]),
+    ]
 }
 
-/// Returns the rules of a group that have failed for at least `patience_ms`, or that cannot evaluate a past step.
-pub fn failing_rules(file: &str, group: &Group, state: &GroupState, patience_ms: i64) -> Vec<Finding> {
+/// Returns the rules of a group that have failed for at least the default interval, that cannot evaluate a past step, or
+/// whose evaluation is overdue at the end of `watched_ms`, the time for which the caller has been running.
+pub fn failing_rules(
+    file: &str,
+    group: &Group,
+    state: &GroupState,
+    default_interval_ms: i64,
+    watched_ms: Range<i64>,
+) -> Vec<Finding> {
+    let stall_ms = STALL_MS + 2 * group.interval_ms.unwrap_or(default_interval_ms);
     findings(file, group, state, |rule, own| {
-        let is_lasting = own.failing_since_ms.is_some_and(|since_ms| state.time_ms - since_ms >= patience_ms);
-        let error = own.failure().filter(|_| is_lasting).or(own.revision_error.as_deref())?;
+        let idle_ms = watched_ms.end - state.time_ms.max(rule.loaded_at_ms).max(watched_ms.start);
+        let stall =
+            (idle_ms > stall_ms).then_some("its group takes too long; split it, or speed up its queries");
+        let is_lasting =
+            own.failing_since_ms.is_some_and(|since_ms| state.time_ms - since_ms >= default_interval_ms);
+        let error = own.failure().filter(|_| is_lasting).or(own.revision_error.as_deref()).or(stall)?;
         Some(format!("Cannot evaluate the rule {}: {error}", rule.name))
     })
 }
@@ -99,9 +130,9 @@ fn findings(
     state: &GroupState,
     summary: impl Fn(&Rule, &RuleState) -> Option<String>,
 ) -> Vec<Finding> {
-    let rules = group.keyed_rules().filter(|(_, rule)| Check::of(rule).is_none());
+    let unevaluated = RuleState::default();
     let finding = |(key, rule): (_, &Rule)| {
-        let summary = summary(rule, state.rules.get(&key)?)?;
+        let summary = summary(rule, state.rules.get(&key).unwrap_or(&unevaluated))?;
         let fixed = rule.labels.iter().filter(|(_, value)| !value.contains("{{"));
         let mut labels = Labels::from_iter(fixed.map(|(name, value)| (name.as_str(), value.as_str())));
         for (name, value) in [("rule", &*rule.name), ("rule_group", &group.name), ("rule_file", file)] {
@@ -109,7 +140,7 @@ fn findings(
         }
         Some(Finding { labels, summary })
     };
-    rules.filter_map(finding).collect()
+    group.keyed_rules().filter(|(_, rule)| !is_built_in(rule)).filter_map(finding).collect()
 }
 
 /// Converts the findings of a rule's check to pending alerts.

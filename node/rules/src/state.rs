@@ -22,6 +22,8 @@ const RECOVERY_MS_MAX: i64 = 5 * 60_000;
 
 /// The annotation that says when the condition of a late alert held.
 const LATE_ANNOTATION: &str = "oteld_late";
+/// The annotation that says since when an alert has had no data.
+const NO_DATA_ANNOTATION: &str = "oteld_no_data";
 
 /// The outcome of a group's latest evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -90,6 +92,9 @@ pub struct Alert {
     /// The first and the last evaluation time at which only a revision found the alert firing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) late_ms: Option<Range<i64>>,
+    /// Set if the expression no longer returns the alert because its data stopped at this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_sample_ms: Option<i64>,
 }
 
 /// Ordered by severity.
@@ -122,6 +127,7 @@ impl Alert {
             resolved_at_ms: None,
             hold_until_ms: 0,
             late_ms: None,
+            last_sample_ms: None,
         }
     }
 
@@ -129,17 +135,25 @@ impl Alert {
     pub(crate) fn add_late(&mut self, Range { start, end }: Range<i64>) {
         let late_ms =
             self.late_ms.take().map_or(start..end, |known| known.start.min(start)..known.end.max(end));
-        let [from, to] = [late_ms.start, late_ms.end].map(|time_ms| {
-            DateTime::from_timestamp_millis(time_ms)
-                .unwrap_or_default()
-                .to_rfc3339_opts(SecondsFormat::Secs, true)
-        });
+        let [from, to] = [late_ms.start, late_ms.end].map(rfc3339);
         let when = if from == to { format!("at {to}") } else { format!("from {from} to {to}") };
         self.annotations.set(
             LATE_ANNOTATION,
             &format!("The condition held {when}, according to data that arrived later."),
         );
         self.late_ms = Some(late_ms);
+    }
+
+    /// Sets [`Alert::last_sample_ms`] and its annotation.
+    pub(crate) fn set_last_sample(&mut self, time_ms: Option<i64>) {
+        let text = time_ms.map(|time_ms| {
+            format!(
+                "The data of this alert stopped at {}, so its condition may still hold.",
+                rfc3339(time_ms)
+            )
+        });
+        self.annotations.set(NO_DATA_ANNOTATION, &text.unwrap_or_default());
+        self.last_sample_ms = time_ms;
     }
 
     /// Estimates the memory of the alert with these `labels`.
@@ -266,7 +280,7 @@ impl RuleState {
         if self.is_restoring(time_ms) { self.started_at_ms } else { Some(0) }
     }
 
-    fn has_current_data(&self, time_ms: i64) -> bool {
+    pub(crate) fn has_current_data(&self, time_ms: i64) -> bool {
         self.outage_ms.is_none() && time_ms >= self.hold_until_ms
     }
 
@@ -408,6 +422,11 @@ impl RuleState {
         self.started_at_ms.get_or_insert(time_ms);
         (self.alerts, self.advanced_at_ms) = (current, Some(time_ms));
     }
+}
+
+/// Formats a time for an annotation.
+pub(crate) fn rfc3339(time_ms: i64) -> String {
+    DateTime::from_timestamp_millis(time_ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
 /// Returns whether an error is due to the cluster's condition, and not to the rule.

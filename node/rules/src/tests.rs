@@ -1,10 +1,12 @@
 //! Tests evaluation against an in-memory backend, including outages, failovers and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use oteld_query::promql::{Labels, NativeHistogram, STALE, Sample, is_stale};
+use oteld_query::senders::{SendersRequest, Signal};
 use oteld_query::template::alert::{AlertTemplate, Context};
 use oteld_query::{QueryError, QueryErrorKind};
 use parking_lot::Mutex;
@@ -37,6 +39,15 @@ impl Storage {
         });
         latest.collect()
     }
+
+    /// Returns the time of the last sample of each series of `input`, if it is before `bound_seconds`.
+    fn overdue_input(&self, query: &Query, bound_seconds: i64) -> Vector {
+        let overdue = |(labels, _): (Labels, Sample)| {
+            let seconds = self.series[&labels].last_key_value()?.0 / 1000;
+            (seconds < bound_seconds).then(|| (labels.without_name(), Sample::Float(seconds as f64)))
+        };
+        self.select("input", query.time_ms, query.lookback_ms).into_iter().filter_map(overdue).collect()
+    }
 }
 
 fn fail_if(is_down: bool) -> Result<(), QueryError> {
@@ -48,10 +59,29 @@ impl Backend for Arc<Mutex<Storage>> {
         let storage = self.lock();
         let name = query.text.split('{').next().unwrap();
         fail_if(storage.unavailable.contains(name))?;
+        if let Some((_, bound)) = query.text.split_once(r#"timestamp({__name__="input"})) < "#) {
+            return Ok(storage.overdue_input(&query, bound.parse().unwrap()).into());
+        }
         Ok(Answer {
             vector: storage.select(name, query.time_ms, query.lookback_ms),
             warning: storage.warning.clone(),
         })
+    }
+
+    async fn senders(&self, request: SendersRequest, _: &[String]) -> Result<BTreeSet<String>, QueryError> {
+        let storage = self.lock();
+        fail_if(storage.unavailable.contains("senders"))?;
+        let Range { start, end } = request.time_unix_nano;
+        let time_ms = (start / 1_000_000) as i64..(end / 1_000_000) as i64;
+        let sending = storage.series.iter().filter(|(labels, samples)| {
+            !labels.get("__name__").starts_with("ALERTS") && samples.range(time_ms.clone()).next().is_some()
+        });
+        let jobs = sending.map(|(labels, _)| labels.get("job").to_owned());
+        Ok(jobs.filter(|job| request.signal == Signal::Metrics && !job.is_empty()).collect())
+    }
+
+    fn expressions_of(&self, metric: &str) -> Vec<String> {
+        Vec::from_iter((metric == "copy").then(|| "input".to_owned()))
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
@@ -113,11 +143,15 @@ impl World {
 
     /// Evaluates the next minute, and returns the most severe alert state.
     fn step(&mut self, has_input: bool) -> AlertState {
+        self.step_with(&[(&[("host", "a")], if has_input { 7.0 } else { f64::from_bits(STALE) })])
+    }
+
+    /// Same as `step`, with these samples of `input`.
+    fn step_with(&mut self, samples: &[(&[(&str, &str)], f64)]) -> AlertState {
         self.time_ms += MINUTE;
-        self.set(
-            &[("__name__", "input"), ("host", "a")],
-            if has_input { 7.0 } else { f64::from_bits(STALE) },
-        );
+        for (labels, value) in samples {
+            self.set(&[&[("__name__", "input")], *labels].concat(), *value);
+        }
         let incomplete = incomplete_metrics(&[(&self.group, &self.state)]);
         let evaluator = self
             .evaluator
@@ -421,8 +455,110 @@ fn rule_is_reported_while_it_keeps_failing() {
     let reports = [true, false, true, true, true, false].map(|fails| {
         world.storage.lock().unavailable = fails.then_some("input").into_iter().collect();
         world.step(true);
-        summaries(failing_rules("f", &world.group, &world.state, MINUTE)).concat()
+        summaries(failing_rules("f", &world.group, &world.state, MINUTE, 0..world.time_ms)).concat()
     });
     let report = "Cannot evaluate the rule copy: no quorum";
     assert_eq!(reports, ["", "", "", report, report, ""]);
+}
+
+#[test]
+fn group_that_stops_finishing_its_evaluations_is_reported() {
+    let mut world = World::new("{alert: A, expr: input}");
+    let count =
+        |world: &World, watched_ms| failing_rules("f", &world.group, &world.state, MINUTE, watched_ms).len();
+    assert_eq!([0..5 * MINUTE, 0..6 * MINUTE].map(|watched_ms| count(&world, watched_ms)), [0, 1]);
+    world.step(true);
+    let last_ms = world.time_ms;
+    let watched = [0..last_ms + 5 * MINUTE, 0..last_ms + 6 * MINUTE, last_ms + MINUTE..last_ms + 6 * MINUTE];
+    assert_eq!(watched.map(|watched_ms| count(&world, watched_ms)), [0, 1, 0]);
+}
+
+const DISK: (&[(&str, &str)], f64) = (&[("job", "node"), ("host", "a")], 7.0);
+
+impl World {
+    fn no_data_annotation(&self) -> String {
+        let alerts = self.state.rules.values().flat_map(|rule| rule.alerts.values());
+        alerts.map(|alert| alert.annotations.get("oteld_no_data")).collect()
+    }
+}
+
+#[test]
+fn alert_of_a_silent_service_fires_on_for_an_hour() {
+    for rules in ["{alert: A, expr: input}", "{record: copy, expr: input}, {alert: A, expr: copy}"] {
+        let mut world = World::new(rules);
+        world.step_with(&[DISK]);
+        let states = Vec::from_iter((0..60).map(|_| world.step_with(&[])));
+        assert_eq!(states, [vec![Firing; 59], vec![Inactive]].concat());
+        let said = "The data of this alert stopped at 1970-01-01T16:41:00Z, so its condition may still hold.";
+        assert_eq!(world.no_data_annotation(), said);
+    }
+}
+
+#[test]
+fn held_alert_follows_its_data_when_that_returns() {
+    for (value, expected) in [(7.0, Firing), (f64::from_bits(STALE), Inactive)] {
+        let mut world = World::new("{alert: A, expr: input}");
+        world.step_with(&[DISK]);
+        assert!((0..20).all(|_| world.step_with(&[]) == Firing));
+        assert_eq!(world.step_with(&[(DISK.0, value)]), expected);
+        assert_eq!(world.no_data_annotation(), "");
+    }
+}
+
+#[test]
+fn alert_of_one_silent_instance_resolves_and_says_why() {
+    let mut world = World::new("{alert: A, expr: input}");
+    world.step_with(&[DISK]);
+    let states = [(); 5].map(|()| {
+        world.set(&[("__name__", "other"), ("job", "node"), ("host", "b")], 1.0);
+        world.step_with(&[])
+    });
+    assert_eq!(states, [Firing, Firing, Firing, Firing, Inactive]);
+    assert!(world.no_data_annotation().contains("may still hold"));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// A service alternately sends and pauses for so many minutes. Near the thresholds, either answer is right.
+    #[test]
+    fn only_a_steady_sender_that_pauses_is_reported(
+        phases in prop::collection::vec((1..100_i64, 1..40_i64), 1..4),
+        failovers in prop::collection::btree_set(0..400_i64, 0..8),
+        outages in prop::collection::btree_set(0..400_i64, 0..3),
+    ) {
+        let [_, group] = health_groups(MINUTE);
+        let mut world = World { group, ..World::new("") };
+        (0..10).for_each(|_| _ = world.step_with(&[]));
+        let mut minute = 0;
+        let mut step = |samples: &[_]| {
+            minute += 1;
+            world.evaluator.take_if(|_| failovers.contains(&minute));
+            world.storage.lock().unavailable = outages.contains(&minute).then_some("senders").into_iter().collect();
+            world.step_with(samples) == Firing
+        };
+        let mut is_long_enough = false;
+        for (index, (sending, pause)) in phases.into_iter().enumerate() {
+            let while_sending = Vec::from_iter((0..sending).map(|_| step(&[DISK])));
+            prop_assert!(!while_sending.iter().skip(4).any(|fires| *fires));
+            let while_paused = Vec::from_iter((0..pause).map(|_| step(&[])));
+            is_long_enough |= sending >= 14 || pause == 1;
+            prop_assert!(is_long_enough || !while_paused.contains(&true));
+            prop_assert!(sending < 4 || !while_paused.iter().take(4).any(|fires| *fires));
+            if sending >= 75 || index == 0 && sending >= 30 {
+                prop_assert!(while_paused.iter().skip(10).all(|fires| *fires));
+            }
+        }
+    }
+}
+
+#[test]
+fn job_that_runs_every_day_is_reported_only_once() {
+    let [_, group] = health_groups(MINUTE);
+    let mut world = World { group, ..World::new("") };
+    let minutes_firing = [(); 2].map(|()| {
+        (0..30).for_each(|_| _ = world.step_with(&[DISK]));
+        (0..300).filter(|_| world.step_with(&[]) == Firing).count()
+    });
+    assert_eq!(minutes_firing, [296, 0]);
 }

@@ -73,6 +73,32 @@ async fn late_rows_of_all_signals_fire_and_correct_recorded_series() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn alert_fires_on_while_its_sender_is_silent() {
+    let cluster = Cluster::start().await;
+    let front = cluster.front(1);
+    let receiver = Receiver::start().await;
+    front.add_webhook(&receiver).await;
+    let stopped = now() - 100 * SECOND;
+    front.store(&metrics("node", "disk_used", false, [(stopped, 99.0)]), Way::Grpc).await;
+    let load = async |range: &str| {
+        let record = json!({ "record": "worst", "expr": format!("max_over_time(disk_used[{range}])") });
+        front.load_group(0, json!([record, { "alert": "Disk", "expr": "worst > 90" }])).await;
+    };
+    load("1h").await;
+    receiver.firing("Disk").await;
+
+    // The shorter range stands for the passing of time.
+    load("1m").await;
+    let is_held =
+        |alert: &Value| alert["state"] == "firing" && alert["annotations"]["oteld_no_data"].is_string();
+    front.shows("/api/v1/alerts", |body| is_held(&body["data"]["alerts"][0])).await;
+
+    front.store(&metrics("node", "disk_used", false, [(now(), 5.0)]), Way::Grpc).await;
+    let message = receiver.message("the resolution", |message| message["status"] == "resolved").await;
+    assert!(message["alerts"][0]["annotations"]["oteld_no_data"].is_null(), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn storms_failing_rules_and_pending_deletions_are_alerts() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &["rules.interval=1s"]).await;

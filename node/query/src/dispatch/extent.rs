@@ -33,12 +33,16 @@ impl LeafRequest {
             Self::Changes(request) if request.signal != Signal::Traces => {
                 Extent::From(request.time_unix_nano.start)
             }
+            Self::Senders(request) if request.signal != Signal::Traces => {
+                Extent::From(request.time_unix_nano.start)
+            }
             Self::Search(_)
             | Self::Traces(_)
             | Self::Names(_)
             | Self::SpanMetrics(_)
             | Self::Compare(_)
-            | Self::Operations(_) => Extent::Spans,
+            | Self::Operations(_)
+            | Self::Senders(_) => Extent::Spans,
             _ => Extent::From(0),
         }
     }
@@ -73,6 +77,10 @@ impl LeafRequest {
             Search(_) | Traces(_) | Names(_) | SpanMetrics(_) | Compare(_) | Similar(_) | Operations(_)
         );
         let is_errors = matches!(self, Errors(_) | Exceptions(_) | SpanErrors(_) | LogErrors(_));
-        is_metrics || is_logs || is_traces || is_errors || matches!(self, TraceIds(_) | Versions(_))
+        is_metrics
+            || is_logs
+            || is_traces
+            || is_errors
+            || matches!(self, TraceIds(_) | Versions(_) | Senders(_))
     }
 }

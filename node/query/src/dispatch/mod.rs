@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use self::extent::Extent;
 use crate::sampling::{self, SampledScan};
 use crate::{copy_search, deletion, export};
-use crate::{semi_join, usage};
+use crate::{semi_join, senders, usage};
 
 /// The part of a query that runs on every storage node (a leaf).
 pub trait Request: Clone + Into<LeafRequest> + Send + 'static {
@@ -155,6 +155,7 @@ requests! {
     WindowSizes(usage::WindowSizesRequest) -> usage::WindowSizes = usage::window_sizes;
 
     // Store metadata.
+    Senders(senders::SendersRequest) -> senders::Senders = senders::leaf;
     Versions(versions::VersionsRequest) -> versions::SourceVersions = versions::leaf;
     Changes(changes::ChangesRequest) -> changes::Changes = changes::leaf;
     Tenants(versions::TenantsRequest) -> versions::TenantNames = versions::tenants;
@@ -240,6 +241,7 @@ impl LeafRequest {
             | Self::Breakdown(_)
             | Self::TenantSizes(_)
             | Self::WindowSizes(_)
+            | Self::Senders(_)
             | Self::Changes(_)
             | Self::Tenants(_) => Partitioning::None,
         }
@@ -307,6 +309,7 @@ impl LeafReply {
             Self::StoredNames(names) => 2 * names.memory_bytes(),
             Self::Doctor(examination) => 6 * wire_bytes + examination.overhead_bytes(),
             Self::StoredPoints(points) => 2 * points.memory_bytes(),
+            Self::Senders(senders) => 2 * senders.bytes(),
             Self::Activity(activity) => activity.memory_bytes(),
             Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
             Self::Coverage(_)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use oteld_query::promql::{Labels, Matcher, Matchers, MatrixSeries, Sample, Timeline, is_stale};
+use oteld_query::senders::SendersRequest;
 use oteld_query::{QueryError, QueryErrorKind};
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -75,6 +76,14 @@ impl Backend for Shared {
             (Labels::from_iter([("host", host.to_string())]), Sample::Float(sum as f64))
         };
         Ok(Vec::from_iter(sums.map(sample)).into())
+    }
+
+    async fn senders(&self, _: SendersRequest, _: &[String]) -> Result<BTreeSet<String>, QueryError> {
+        Ok(BTreeSet::new())
+    }
+
+    fn expressions_of(&self, _: &str) -> Vec<String> {
+        Vec::new()
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
@@ -366,7 +375,7 @@ fn step_that_cannot_be_evaluated_is_reported() {
     let world = World::new(0, &[]);
     world.storage.0.lock().failing_ms = Some(START_MS + 3 * MINUTE);
     let mut world = world.run(5);
-    let findings = |world: &World| failing_rules("f", &world.group, &world.state, MINUTE);
+    let findings = |world: &World| failing_rules("f", &world.group, &world.state, MINUTE, 0..0);
     assert!(
         findings(&world).iter().any(|finding| finding.summary == "Cannot evaluate the rule A: many-to-many")
     );

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_api::rules::CONSOLE_FILE_PREFIX;
+use oteld_cluster::state::Feature;
 use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::remote_write::revision_flags;
 use oteld_columnar::model::{RequestId, Tenant};
@@ -13,6 +14,7 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::decode::{DecodeContext, RemoteWriteOptions, decode_remote_write};
 use oteld_query::logql::{self, Direction, QueryParameters, QueryResult, QueryTime};
 use oteld_query::promql::{Data, Labels, Plan, QueryOutput, Sample};
+use oteld_query::senders::SendersRequest;
 use oteld_query::text::value_text;
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::series::Series;
@@ -81,6 +83,25 @@ impl Backend for GroupBackend {
             Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
         }
+    }
+
+    async fn senders(
+        &self,
+        request: SendersRequest,
+        source_tenants: &[String],
+    ) -> Result<BTreeSet<String>, QueryError> {
+        // Nodes of the previous release lack the request.
+        if !self.ruler.local.view.state().supports(Feature::AlertGuarantee) {
+            return Ok(BTreeSet::new());
+        }
+        let view = self.view(source_tenants);
+        let senders = self.run(execute::run_merged(&self.ruler.data.read, &view, request)).await?;
+        Ok(senders.require_complete()?.value.0)
+    }
+
+    fn expressions_of(&self, metric: &str) -> Vec<String> {
+        let catalog = self.ruler.catalog();
+        catalog.recorders(&self.id.tenant, metric).map(|(.., rule)| rule.expression.clone()).collect()
     }
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {

@@ -9,7 +9,7 @@ use oteld_cluster::state::{
 };
 use oteld_query::promql::copies::{CopySelection, Holder};
 use oteld_rules::notification::{Policy, Route, Silence};
-use oteld_rules::{Erasure, Erasures, Group, HEALTH_GROUP, anomaly_group, health_group};
+use oteld_rules::{Erasure, Erasures, Group, HEALTH_GROUPS, Rule, RuleKind, anomaly_group, health_groups};
 use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tracing::error;
@@ -38,7 +38,7 @@ impl GroupId {
     }
 
     pub(super) fn is_health(&self) -> bool {
-        self.is_built_in() && self.group == HEALTH_GROUP
+        self.is_built_in() && HEALTH_GROUPS.contains(&self.group.as_str())
     }
 }
 
@@ -50,6 +50,8 @@ pub(crate) struct Catalog {
     pub(super) groups: BTreeMap<GroupId, Arc<Group>>,
     /// The tenant and the identity of every rule.
     pub(super) rules: BTreeSet<(String, u64)>,
+    /// By tenant and metric, the recording rules as their groups and indexes.
+    recorders: BTreeMap<(String, String), Vec<(GroupId, usize)>>,
     /// By tenant.
     pub(super) policies: BTreeMap<String, Arc<Policy>>,
     pub(super) erasures: BTreeMap<String, Erasures>,
@@ -86,7 +88,9 @@ impl Catalog {
         let with_rules = metadata.rule_files.keys().map(|(tenant, _)| tenant);
         for tenant in BTreeSet::from_iter(with_destinations.map(|key| &key.tenant).chain(with_rules)) {
             if catalog.has_health_groups {
-                catalog.add(tenant, BUILT_IN_FILE, health_group(interval_ms));
+                health_groups(interval_ms)
+                    .into_iter()
+                    .for_each(|group| catalog.add(tenant, BUILT_IN_FILE, group));
             }
         }
         catalog
@@ -95,6 +99,14 @@ impl Catalog {
     fn add(&mut self, tenant: &str, file: &str, group: Group) {
         let id = GroupId { tenant: tenant.to_owned(), file: file.to_owned(), group: group.name.clone() };
         self.rules.extend(group.keyed_rules().map(|(key, _)| (tenant.to_owned(), key.identity())));
+        for (index, rule) in
+            group.rules.iter().enumerate().filter(|(_, rule)| rule.kind == RuleKind::Recording)
+        {
+            self.recorders
+                .entry((tenant.to_owned(), rule.name.clone()))
+                .or_default()
+                .push((id.clone(), index));
+        }
         self.groups.insert(id, Arc::new(group));
     }
 
@@ -136,6 +148,16 @@ impl Catalog {
 
     pub(super) fn has_destinations(&self) -> bool {
         self.policies.values().any(|policy| !policy.routes.is_empty())
+    }
+
+    /// Yields the rules of a tenant that record `metric`, each with its group.
+    pub(super) fn recorders(
+        &self,
+        tenant: &str,
+        metric: &str,
+    ) -> impl Iterator<Item = (&GroupId, &Group, &Rule)> {
+        let found = self.recorders.get(&(tenant.to_owned(), metric.to_owned())).into_iter().flatten();
+        found.map(|(id, index)| (id, &*self.groups[id], &self.groups[id].rules[*index]))
     }
 
     /// Yields the groups of a tenant, sorted by file and name.

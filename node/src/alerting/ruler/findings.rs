@@ -9,11 +9,11 @@ use crate::admin::notices::describe;
 
 impl Ruler {
     pub(super) fn findings(&self, tenant: &str, check: Check) -> Vec<Finding> {
-        let patience_ms = self.config.interval.as_millis() as i64;
+        let interval_ms = self.config.interval.as_millis() as i64;
         match check {
-            Check::RuleFailing => {
-                self.in_groups(tenant, |file, group, state| failing_rules(file, group, state, patience_ms))
-            }
+            Check::RuleFailing => self.in_groups(tenant, |file, group, state| {
+                failing_rules(file, group, state, interval_ms, self.started_at_ms..self.now_ms())
+            }),
             Check::AlertStorm => self.in_groups(tenant, alert_storms),
             Check::DestinationFailing => self.failing_destinations(tenant),
             Check::DeletionPending => pending_deletions(&self.local.view.state(), tenant),
@@ -27,8 +27,8 @@ impl Ruler {
     ) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (id, group) in self.catalog().of_tenant(tenant) {
-            let snapshot = self.states.borrow().get(id);
-            findings.extend(snapshot.into_iter().flat_map(|snapshot| find(&id.file, group, &snapshot.state)));
+            let snapshot = self.states.borrow().get(id).unwrap_or_default();
+            findings.extend(find(&id.file, group, &snapshot.state));
         }
         findings
     }

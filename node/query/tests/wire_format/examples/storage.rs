@@ -7,6 +7,7 @@ use oteld_query::deletion::{NewestTimesRequest, PreviewRequest, RollupDaysReques
 use oteld_query::export::ExportRequest;
 use oteld_query::promql::copies::Holder;
 use oteld_query::sampling::{CountRequest, SelectRequest};
+use oteld_query::senders::SendersRequest;
 use oteld_query::usage::{BreakdownRequest, TenantSizesRequest, WindowSizesRequest};
 use oteld_query::versions::{TenantsRequest, VersionsRequest};
 use oteld_types::sampling::{AdaptiveStage, Rates, Rule, TailPolicy};
@@ -86,6 +87,7 @@ pub(super) fn usage_and_metadata() -> Vec<Example> {
         ("usage-breakdown", BreakdownRequest { replicas, now_unix_nano }.into()),
         ("usage-tenant-sizes", TenantSizesRequest { replicas, now_unix_nano }.into()),
         ("usage-window-sizes", window_sizes.into()),
+        ("senders", SendersRequest { signal, time_unix_nano: TIME }.into()),
         ("versions", VersionsRequest { signal, time_unix_nano: TIME }.into()),
         ("changes", ChangesRequest { signal, time_unix_nano: TIME, since }.into()),
         ("tenants", TenantsRequest { signal }.into()),
