@@ -12,7 +12,7 @@ use oteld_promql::translate::job;
 use oteld_query_foundation::{LeafContext, Merge, QueryError};
 use serde::{Deserialize, Serialize};
 
-/// Stands for all senders of metrics that have no `job`.
+/// Stands for all senders of metrics whose resource has attributes, but no `job`.
 pub const UNNAMED_SENDER: &str = "(no name)";
 /// The memory of an entry in a set, without its text.
 const ENTRY_BYTES: usize = 96;
@@ -74,8 +74,10 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &SendersRequest) -> Resul
     Ok(senders)
 }
 
-fn sender_name(resource: &Resource) -> String {
-    job(resource).filter(|name| !name.is_empty()).unwrap_or_else(|| UNNAMED_SENDER.to_owned())
+/// Returns `None` if the resource says nothing about its sender.
+fn sender_name(resource: &Resource) -> Option<String> {
+    let unnamed = || (!resource.attributes.is_empty()).then(|| UNNAMED_SENDER.to_owned());
+    job(resource).filter(|name| !name.is_empty()).or_else(unnamed)
 }
 
 struct SenderLabel;
@@ -86,7 +88,7 @@ impl SeriesLabel for SenderLabel {
     }
 
     fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
-        Some(sender_name(resource).into())
+        sender_name(resource).map(Arc::from)
     }
 
     fn matches_key(&self, _: &str) -> bool {
@@ -111,7 +113,8 @@ impl SeriesListing for JobListing<'_> {
     }
 
     fn add(&mut self, series: &Series) -> ControlFlow<()> {
-        self.error = self.senders.add(&sender_name(&series.resource), self.budget).err();
+        self.error =
+            sender_name(&series.resource).and_then(|name| self.senders.add(&name, self.budget).err());
         if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
@@ -158,7 +161,7 @@ mod tests {
             (&[], None),
         ];
         for seed in 0..8 {
-            let random = &Random::from_seed(seed);
+            let random = &Random::seeded(seed);
             let mut chunks = Vec::new();
             let mut sent = BTreeSet::new();
             for _ in 0..60 {
@@ -184,7 +187,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_and_list_of_rows_have_the_same_senders() {
-        let rows = Differential::new(&Random::from_seed(1)).await;
+        let rows = Differential::new(&Random::seeded(1)).await;
         for signal in Signal::ALL {
             let [stored, listed] =
                 rows.query(leaf, &SendersRequest { signal, time_unix_nano: START..u64::MAX });

@@ -14,7 +14,7 @@ use crate::state::{Alert, AlertState, GroupState, RuleState};
 pub const HEALTH_GROUPS: [&str; 2] = ["health", "senders"];
 
 /// Marks the alerts of these groups.
-pub(crate) const HEALTH_LABEL: &str = "oteld_health";
+pub const HEALTH_LABEL: &str = "oteld_health";
 
 /// Like that of a [`Check`], it is valid in no query language.
 pub(crate) const SENDERS_EXPRESSION: &str = "stopped_senders()";
@@ -23,6 +23,8 @@ const SUMMARY: &str = "summary";
 /// An error quotes names that senders choose.
 const SUMMARY_BYTES_MAX: usize = 1024;
 const INTERVAL_MS_MAX: i64 = 10_000;
+/// A brief condition is reported for this long, so that the group sees it even across a failover.
+pub(crate) const FINDING_MS_MIN: i64 = 3 * INTERVAL_MS_MAX;
 const SENDERS_INTERVAL_MS: i64 = 60_000;
 /// A group is stalled if it is this far behind, besides two intervals. A failover and a query's timeout take less.
 const STALL_MS: i64 = 3 * 60_000;
@@ -111,7 +113,8 @@ pub fn alert_storms(file: &str, group: &Group, state: &GroupState) -> Vec<Findin
     findings(file, group, state, |rule, own| {
         let firing = own.active().filter(|(_, alert)| alert.state() == AlertState::Firing).count();
         let storm = own.storm.as_ref().filter(|storm| {
-            Some(storm.time_ms.end) == own.advanced_at_ms
+            let is_current = Some(storm.time_ms.end) == own.advanced_at_ms;
+            (is_current || state.time_ms - storm.time_ms.end <= FINDING_MS_MIN)
                 && storm.time_ms.end - storm.time_ms.start >= rule.for_ms
         });
         let total = firing + storm.map_or(0, |storm| storm.omitted);

@@ -27,12 +27,12 @@ pub use erasure::{Erasure, Erasures};
 pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
 pub use file::{Diagnostic, RuleFile, parse};
 pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode, set_load_times};
-pub use health::{Check, Finding, HEALTH_GROUPS, alert_storms, failing_rules, health_groups};
+pub use health::{Check, Finding, HEALTH_GROUPS, HEALTH_LABEL, alert_storms, failing_rules, health_groups};
 pub use history::{PastEpisode, history_selectors, past_episodes};
 pub use revision::{History, LATENESS_MS_MAX, REVISION_PAUSE_MS_MAX, Reviser, Revision};
 pub use schedule::Schedule;
 pub use slo::{Objective, SLO_LABEL};
-pub use state::{Alert, AlertState, GroupState, RuleState};
+pub use state::{Alert, AlertState, GroupState, LATE_ANNOTATION, NO_DATA_ANNOTATION, RuleState};
 
 #[cfg(test)]
 mod tests;

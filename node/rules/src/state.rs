@@ -12,18 +12,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::erasure::{Erasures, QueriedAnnotations};
 use crate::group::{Rule, RuleKey};
+use crate::health::FINDING_MS_MIN;
 use crate::revision::{Revision, RuleRevision};
 
-/// How long a resolution is resent. Alertmanager ignores one that is ahead of its clock.
-const RESOLVED_RETENTION_MS: i64 = 5 * 60_000;
+/// How long a resolution is resent, as in Prometheus. Alertmanager ignores one that is ahead of its clock.
+const RESOLVED_RETENTION_MS: i64 = 15 * 60_000;
+/// After this time, a resolved alert yields its memory to new ones.
+const RESOLVED_RETENTION_MS_MIN: i64 = 60_000;
 /// After an outage, senders and recording rules need time to deliver current data. Active alerts are held for as long as
 /// the outage lasted, up to this limit.
 const RECOVERY_MS_MAX: i64 = 5 * 60_000;
 
 /// The annotation that says when the condition of a late alert held.
-const LATE_ANNOTATION: &str = "oteld_late";
+pub const LATE_ANNOTATION: &str = "oteld_late";
 /// The annotation that says since when an alert has had no data.
-const NO_DATA_ANNOTATION: &str = "oteld_no_data";
+pub const NO_DATA_ANNOTATION: &str = "oteld_no_data";
 
 /// The outcome of a group's latest evaluation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -195,8 +198,10 @@ impl GroupState {
         reserve: impl Fn(usize, usize) -> usize,
     ) -> bool {
         let mut has_changed = false;
-        for (key, RuleRevision { mut late, error }) in revision.0 {
+        for (key, RuleRevision { mut late, error, .. }) in revision.0 {
             let Some(rule) = self.rules.get_mut(&key) else { continue };
+            let is_recent = rule.revised_at_ms > Some(time_ms.start - FINDING_MS_MIN);
+            let error = error.or_else(|| rule.revision_error.clone().filter(|_| is_recent));
             // The next revision finds those that do not fit again.
             rule.truncate(&mut late, &reserve);
             if late.is_empty() && error == rule.revision_error {
@@ -349,6 +354,9 @@ impl RuleState {
             let ongoing = self.storm.take().filter(|storm| Some(storm.time_ms.end) == self.advanced_at_ms);
             let start_ms = ongoing.map_or(time_ms, |storm| storm.time_ms.start);
             self.storm = Some(Storm { time_ms: start_ms..time_ms, omitted });
+            self.alerts.retain(|_, alert| {
+                alert.resolved_at_ms.is_none_or(|at_ms| time_ms - at_ms < RESOLVED_RETENTION_MS_MIN)
+            });
         }
     }
 
@@ -404,7 +412,7 @@ impl RuleState {
                         previous.resolved_at_ms.get_or_insert(time_ms);
                     }
                     // Keep resolved alerts for a while, so that their resolution can be sent again.
-                    if previous.resolved_at_ms.is_none_or(|at_ms| time_ms - at_ms <= RESOLVED_RETENTION_MS) {
+                    if previous.resolved_at_ms.is_none_or(|at_ms| time_ms - at_ms < RESOLVED_RETENTION_MS) {
                         current.insert(labels, previous);
                     }
                 }

@@ -74,7 +74,8 @@ impl Backend for Arc<Mutex<Storage>> {
         let Range { start, end } = request.time_unix_nano;
         let time_ms = (start / 1_000_000) as i64..(end / 1_000_000) as i64;
         let sending = storage.series.iter().filter(|(labels, samples)| {
-            !labels.get("__name__").starts_with("ALERTS") && samples.range(time_ms.clone()).next().is_some()
+            matches!(labels.get("__name__"), "input" | "other")
+                && samples.range(time_ms.clone()).next().is_some()
         });
         let jobs = sending.map(|(labels, _)| labels.get("job").to_owned());
         Ok(jobs.filter(|job| request.signal == Signal::Metrics && !job.is_empty()).collect())
@@ -270,7 +271,9 @@ fn only_a_current_resolution_is_sent() {
     world.step(true);
     assert_eq!(world.first_rule().notifications(true).count(), 0);
     world.storage.lock().unavailable.clear();
-    (0..5).for_each(|_| _ = world.step(false));
+    (0..13).for_each(|_| _ = world.step(false));
+    assert_eq!(world.first_rule().notifications(true).count(), 1);
+    world.step(false);
     assert!(world.first_rule().alerts.is_empty());
 }
 

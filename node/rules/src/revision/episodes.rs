@@ -62,10 +62,11 @@ impl<B: History> Pass<'_, B> {
             if firing.steps() == 0 {
                 continue;
             }
-            let is_silenced = |time_ms| self.backend.was_silenced(&episode.labels, time_ms);
             let announced = state.alerts.get(&episode.labels).and_then(|alert| alert.late_ms.as_ref());
             let settled_ms = match announced {
-                _ if times(firing).all(is_silenced) => firing.end_ms,
+                _ if self.backend.was_silenced(&episode.labels, firing.start_ms..=firing.end_ms) => {
+                    firing.end_ms
+                }
                 Some(announced) if announced.start - offset_ms <= firing.end_ms => {
                     firing.end_ms.min(announced.end - offset_ms)
                 }
@@ -81,7 +82,9 @@ impl<B: History> Pass<'_, B> {
         if !history.is_empty() {
             self.backend.correct(history).await?;
         }
-        Ok(RuleRevision { late: self.late_alerts(rule, late).await?, error })
+        let late_from_ms =
+            late.values().flatten().map(|episode| episode.run.firing(rule, step_ms).start_ms).min();
+        Ok(RuleRevision { late: self.late_alerts(rule, late).await?, late_from_ms, error })
     }
 
     /// Returns the runs that end within the steps of this pass without a firing alert, and the first error of a step.
@@ -99,18 +102,13 @@ impl<B: History> Pass<'_, B> {
             error = error.or(results.errors.into_values().next());
             runs = self.backend.compute(move || extend_runs(runs, &results.series, step_ms)).await;
         }
-        // The message about a storm has counted the alerts that did not fit.
         let offset_ms = self.tick.offset_ms();
-        let is_counted = |run: &Run| {
-            let storm =
-                state.storm.as_ref().map(|storm| storm.time_ms.start - step_ms..=storm.time_ms.end + step_ms);
-            storm.is_some_and(|time_ms| time_ms.contains(&(run.last_ms + offset_ms)))
-        };
         let runs = runs
             .into_iter()
             .flat_map(|(series, runs)| runs.into_iter().map(move |run| (series.clone(), run)));
-        let runs =
-            Vec::from_iter(runs.filter(|(_, run)| run.last_ms >= self.steps.start_ms && !is_counted(run)));
+        let runs = Vec::from_iter(runs.filter(|(_, run)| {
+            run.last_ms >= self.steps.start_ms && !is_in_storm(state, run.last_ms + offset_ms, step_ms)
+        }));
         if runs.is_empty() {
             return Ok((Vec::new(), error));
         }
@@ -181,6 +179,12 @@ impl<B: History> Pass<'_, B> {
     fn expander<'a>(&'a self, rule: &'a Rule) -> Expander<'a, B> {
         Expander { backend: self.backend, external: self.external, rule, tick: self.tick }
     }
+}
+
+/// Returns whether the message about a storm has counted the alerts that did not fit at `time_ms`, or a step from it.
+fn is_in_storm(state: &RuleState, time_ms: i64, step_ms: i64) -> bool {
+    let storm = state.storm.as_ref().map(|storm| storm.time_ms.start - step_ms..=storm.time_ms.end + step_ms);
+    storm.is_some_and(|storm_ms| storm_ms.contains(&time_ms))
 }
 
 /// Returns whether an evaluation has found an alert firing at `time_ms`. `ALERTS` lacks it if storage has rejected the write.

@@ -53,7 +53,8 @@ pub trait History: Backend {
     /// Returns whether another group may write samples of `metric` at the times of this one.
     fn is_shared(&self, metric: &str) -> bool;
 
-    fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool;
+    /// Returns whether silences have selected an alert at all of these times.
+    fn was_silenced(&self, alert: &Labels, time_ms: RangeInclusive<i64>) -> bool;
 
     /// Returns the event time before which retention may have removed rows that `rule` reads.
     fn expired_ms(&self, rule: &Rule, group: &Group) -> i64;
@@ -67,6 +68,8 @@ pub struct Revision(pub(crate) BTreeMap<RuleKey, RuleRevision>);
 pub(crate) struct RuleRevision {
     /// The alerts whose condition held, and that nobody has been told about.
     pub late: BTreeMap<Labels, Alert>,
+    /// The first query time of their episodes, including those whose alerts exceed the limits of the rule.
+    pub late_from_ms: Option<i64>,
     pub error: Option<String>,
 }
 
@@ -151,10 +154,8 @@ impl<B: History> Reviser<B> {
             };
             match outcome {
                 Ok(found) => {
-                    // The next revision adds the late episodes to the history.
-                    let late = found.late.values().filter_map(|alert| alert.late_ms.as_ref());
-                    let from_ms =
-                        late.map(|late_ms| late_ms.start - offset_ms).min().unwrap_or(tick.query_ms + 1);
+                    // The next revision adds the late episodes to the history, and announces those that did not fit.
+                    let from_ms = found.late_from_ms.unwrap_or(tick.query_ms + 1);
                     *backlog = Backlog { from_ms, floor_ms, ..Backlog::default() };
                     revision.0.insert(key, found);
                 }

@@ -33,9 +33,9 @@ impl<B: History> Pass<'_, B> {
         let mut matchers = Vec::from_iter(common.map(|(name, value)| equal(name, value)));
         matchers.push(equal("__name__", name));
 
+        let is_exclusive = !self.backend.is_shared(name);
         let mut error = None;
         for steps in chunks(self.steps) {
-            let is_exclusive = !self.backend.is_shared(name);
             let mut expected =
                 Expected { steps, series: BTreeMap::new(), errors: BTreeMap::new(), is_exclusive };
             for rule in rules {

@@ -155,8 +155,9 @@ impl History for Shared {
         self.0.lock().expired_ms
     }
 
-    fn was_silenced(&self, _: &Labels, time_ms: i64) -> bool {
-        self.0.lock().silenced_ms.as_ref().is_some_and(|silenced_ms| silenced_ms.contains(&time_ms))
+    fn was_silenced(&self, _: &Labels, mut time_ms: RangeInclusive<i64>) -> bool {
+        let silenced_ms = self.0.lock().silenced_ms.clone();
+        silenced_ms.is_some_and(|silenced_ms| time_ms.all(|time_ms| silenced_ms.contains(&time_ms)))
     }
 }
 
@@ -345,6 +346,16 @@ fn late_episode_fires_once_and_says_when_it_happened() {
 #[test]
 fn late_episode_fires_although_a_newer_one_has_fired() {
     assert_eq!(World::new(0, &[error(10, 30), error(20, 0)]).run(50).firing[&0], [20, 21, 40, 41, 42].into());
+}
+
+#[test]
+fn late_episodes_beyond_the_limit_of_a_group_fire_in_turn() {
+    let events =
+        [(0, 60), (2, 40), (4, 20)].map(|(host, minute)| Event { host, ..error(minute, 70 - minute) });
+    let mut world = World::new(0, &events);
+    world.group.limit = 1;
+    let first = world.run(90).firing.into_iter().map(|(host, minutes)| (host, minutes.first().copied()));
+    assert_eq!(Vec::from_iter(first), [(0, Some(70)), (2, Some(71)), (4, Some(72))]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use oteld_query::QueryError;
 use oteld_query::logql::{QueryResult, QueryTime, Samples};
 use oteld_query::promql::{Data, Labels, Matcher, MatrixSeries, Plan, QueryOutput, Sample, Timeline};
-use oteld_rules::{Group, History, Language, Query, Rule, RuleKind};
+use oteld_rules::{Group, History, Language, Query, Rule};
 
 use super::backend::{GroupBackend, Written};
 use super::catalog::GroupId;
@@ -52,11 +52,9 @@ impl History for GroupBackend {
         let times =
             |id: &GroupId, group: &Group| ruler.schedule(id, group).earlier_by(ruler.offset_ms(group));
         let Some(own) = catalog.groups.get(&self.id).map(|group| times(&self.id, group)) else { return true };
-        catalog.of_tenant(&self.id.tenant).any(|(id, group)| {
-            *id != self.id
-                && group.rules.iter().any(|rule| rule.kind == RuleKind::Recording && rule.name == metric)
-                && times(id, group).meets(own)
-        })
+        catalog
+            .recorders(&self.id.tenant, metric)
+            .any(|(id, group, _)| *id != self.id && times(id, group).meets(own))
     }
 
     fn expired_ms(&self, rule: &Rule, group: &Group) -> i64 {
@@ -74,8 +72,9 @@ impl History for GroupBackend {
         (expired_unix_nano / 1_000_000) as i64
     }
 
-    fn was_silenced(&self, alert: &Labels, time_ms: i64) -> bool {
-        self.ruler.catalog().policy(&self.id.tenant).is_silenced(alert, time_ms)
+    fn was_silenced(&self, alert: &Labels, time_ms: RangeInclusive<i64>) -> bool {
+        let policy = self.ruler.catalog().policy(&self.id.tenant);
+        policy.is_silenced_throughout(alert, *time_ms.start(), *time_ms.end())
     }
 }
 
