@@ -74,6 +74,11 @@ pub enum Conn {
 }
 
 impl Net {
+    /// Returns whether only [`Net::connect`] reaches other machines, and a library with its own sockets does not.
+    pub fn is_simulated(self) -> bool {
+        !matches!(self, Net::Tcp | Net::Redirected(_))
+    }
+
     /// Listens on `addr` (`host:port`; port 0 takes a free one).
     pub async fn bind(self, addr: &str) -> io::Result<Listener> {
         match self {

@@ -15,6 +15,7 @@ use reqwest::Url;
 use tokio::time::timeout;
 
 use super::render::Notification;
+use super::simulated;
 use super::transport::{DeliveryError, Transport, within};
 
 /// For each IP address of the server.
@@ -78,6 +79,9 @@ impl Transport {
 
     /// Connects to the first IP address of the server that answers.
     async fn session(&self, email: &Email, name: &ClientId) -> Result<AsyncSmtpConnection, DeliveryError> {
+        if self.env.net.is_simulated() {
+            return simulated::session(&self.env, &format!("{}:{}", email.host, port(email)), name).await;
+        }
         let tls = self.tls_parameters(email).await?;
         let mut failure = DeliveryError::failed(format!("{} has no address", email.host));
         for address in self.filter.lookup(&email.host).await? {

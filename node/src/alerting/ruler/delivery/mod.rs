@@ -2,7 +2,7 @@
 //!
 //! One front owns each tenant. It updates the tenant's ledger from the states of the rules (`dispatch`), adds `clues` and links to
 //! the messages that are due (`compose`), formats them (`render`, `chat`, `pagerduty`, `body_template`) and sends them
-//! (`transport`, `mail`). Every front copies all ledgers, and saves them (`ledgers`).
+//! (`transport`, `mail`, `simulated`). Every front copies all ledgers, and saves them (`ledgers`).
 
 mod ledgers;
 mod dispatch;
@@ -15,6 +15,7 @@ mod pagerduty;
 mod body_template;
 mod transport;
 mod mail;
+mod simulated;
 
 pub(super) use self::clues::{ClueCache, ClueSearch, latest_subjects, subject_of};
 pub(super) use self::ledgers::{LedgerTable, TenantLedger};

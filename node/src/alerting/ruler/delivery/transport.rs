@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::body_template::{self, TemplateError};
 use super::render::Notification;
-use super::{chat, mail, pagerduty};
+use super::{chat, mail, pagerduty, simulated};
 use crate::config::{ConfigError, RulesConfig};
 use crate::tls::{error_chain, read_certificates};
 
@@ -223,7 +223,12 @@ impl Transport {
         if let Channel::Webhook { bearer_token: Some(token), .. } = channel {
             request = request.bearer_auth(token.expose());
         }
-        let mut response = request.send().await.map_err(|error| DeliveryError::of(error.without_url()))?;
+        let failed = |error: reqwest::Error| DeliveryError::of(error.without_url());
+        let mut response = if self.env.net.is_simulated() {
+            simulated::execute(&self.env, request.build().map_err(failed)?).await?
+        } else {
+            request.send().await.map_err(failed)?
+        };
         let status = response.status();
         if status.is_success() {
             return Ok(());
