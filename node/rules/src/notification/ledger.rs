@@ -11,7 +11,7 @@ use oteld_query::promql::Labels;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::policy::{Recipient, Route};
+use super::policy::{Policy, Recipient, Route};
 use crate::erasure::{Erasures, QueriedAnnotations};
 
 /// How long an episode is kept after its end, and thus how long a destination may be unreachable.
@@ -27,6 +27,9 @@ pub struct Ledger {
     pub(super) episodes: BTreeMap<EpisodeKey, Episode>,
     /// By the id of the recipient.
     pub(super) health: BTreeMap<u64, Health>,
+    /// The latest end of an episode that was dropped for lack of space.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    evicted_until_ms: Option<i64>,
 }
 
 /// Identifies an episode. Every front derives the same key from the same alert.
@@ -141,7 +144,20 @@ impl Ledger {
             known.delivered_at_ms = known.delivered_at_ms.max(health.delivered_at_ms);
             known.failure = known.failure.take().max(health.failure.clone());
         }
+        self.evicted_until_ms = self.evicted_until_ms.max(other.evicted_until_ms);
         self.expire(now_ms);
+    }
+
+    /// Returns whether a destination is owed a message about an alert that fired at `time_ms`, within [`RETENTION_MS`], although
+    /// the ledger has never had an episode for it.
+    pub fn lacks(&self, labels: &Labels, time_ms: i64, policy: &Policy) -> bool {
+        let is_owed = |route: &Route| route.destination.since_ms <= time_ms && policy.selects(route, labels);
+        let first = EpisodeKey { fingerprint: fingerprint(labels), started_at_ms: i64::MIN };
+        let mut episodes = self.episodes.range(first..=EpisodeKey { started_at_ms: i64::MAX, ..first });
+        self.evicted_until_ms < Some(time_ms)
+            && episodes.all(|(_, episode)| episode.ended_at_ms.is_some_and(|ended_ms| ended_ms < time_ms))
+            && policy.routes.values().any(is_owed)
+            && !policy.is_silenced(labels, time_ms)
     }
 
     /// Ends the episodes with erased text, and keeps only their keys and names. Their destinations can still close them.
@@ -165,8 +181,11 @@ impl Ledger {
             // Only the text counts, so that all fronts drop the same episodes.
             let texts = labels.iter().chain(annotations.iter());
             bytes += texts.map(|(name, value)| name.len() + value.len()).sum::<usize>();
-            if *ended_ms < now_ms - RETENTION_MS || newer >= ENDED_MAX || bytes > ENDED_BYTES_MAX {
+            if *ended_ms < now_ms - RETENTION_MS {
                 self.episodes.remove(key);
+            } else if newer >= ENDED_MAX || bytes > ENDED_BYTES_MAX {
+                self.episodes.remove(key);
+                self.evicted_until_ms = self.evicted_until_ms.max(Some(*ended_ms));
             }
         }
         self.health.retain(|_, Health { delivered_at_ms, failure }| {

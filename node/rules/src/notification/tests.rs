@@ -162,6 +162,25 @@ fn erased_episode_is_resolved_by_its_name_and_never_announced() {
 }
 
 #[test]
+fn ledger_lacks_only_owed_episodes_that_it_never_had() {
+    let options = DeliveryOptions { selector: r#"host!="3""#.into(), ..Default::default() };
+    let (mut front, mut tenant) = start(options);
+    tenant.silence(r#"{host="4"}"#, 1);
+    front.tick(&mut tenant, &[1]);
+    front.tick(&mut tenant, &[]);
+    let lacks = |host, time_ms| front.ledger.lacks(&labels(host), time_ms, &tenant.policy);
+    assert_eq!([1, 2, 3, 4].map(|host| lacks(host, TICK_MS)), [false, true, false, false]);
+    assert!(lacks(1, 3 * TICK_MS), "a later episode");
+    assert!(!lacks(2, -1), "before the destination existed");
+
+    // Newer episodes evict the first.
+    tenant.evaluate(10..10 + ENDED_MAX);
+    front.tick(&mut tenant, &[]);
+    assert!(front.ledger.episodes.values().all(|episode| episode.labels != labels(1)));
+    assert!(!front.ledger.lacks(&labels(1), TICK_MS, &tenant.policy));
+}
+
+#[test]
 fn a_destination_gets_only_what_its_options_select() {
     let options =
         DeliveryOptions { selector: r#"host!="1""#.into(), send_resolved: false, ..Default::default() };
