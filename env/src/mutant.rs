@@ -13,7 +13,7 @@ pub const PLANTED: bool = cfg!(debug_assertions);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
     pub name: &'static str,
-    /// Id of the guarantee that the bug violates (P1 to P12 in `docs/fault-injection.md`). That guarantee's
+    /// Id of the guarantee that the bug violates (P1 to P13 in `docs/fault-injection.md`). That guarantee's
     /// checker must detect the bug.
     pub guarantee: &'static str,
     /// Id of the related rule or failure case in `docs/protocol.md`. If none applies, this repeats
@@ -165,14 +165,31 @@ pub const ALL: &[Mutant] = &[
         "rules and background jobs use a partial result as if it were complete"),
     planted("failed-rule-query-counted-as-empty", "P3", "P3",
         "a rule treats a failed query as an empty result, which resolves its alerts"),
-    planted("rules-ignore-late-rows", "P3", "P3",
-        "a rule does not evaluate a step again after its rows have changed"),
     planted("correction-without-revision", "P3", "P3",
         "the corrected sample of a rule loses against a greater one that it should replace"),
     planted("rollup-checkpoint-not-verified", "P3", "P3",
         "the checkpoint of a day's rollups is trusted even if blocks are missing"),
     planted("rule-files-not-restored", "P3", "P3",
         "a restore silently skips the rule files"),
+    // Alerts.
+    planted("rules-ignore-late-rows", "P13", "P13",
+        "a rule does not evaluate a step again after its rows have changed"),
+    planted("failing-rule-raises-nothing", "P13", "P13",
+        "a rule that cannot be evaluated fires no built-in alert"),
+    planted("storm-raises-nothing", "P13", "P13",
+        "the alerts beyond the limit of a rule are omitted without a built-in alert"),
+    planted("failing-destination-raises-nothing", "P13", "P13",
+        "a destination that keeps failing fires no built-in alert"),
+    planted("stored-alert-counts-as-announced", "P13", "N1",
+        "an episode in the alert history counts as announced, even if all fronts died before saving it"),
+    planted("rejected-message-counts-as-delivered", "P13", "N2",
+        "a message is recorded as delivered even if its recipient rejects it"),
+    planted("failing-address-blocks-others", "P13", "N2",
+        "no other address of an email destination gets a message while one of them fails"),
+    planted("ended-episode-dropped", "P13", "N2",
+        "an episode that ends while its recipient is unreachable is never announced"),
+    planted("silence-outlasts-its-end", "P13", "P13",
+        "an alert that began during a silence is not announced when the silence ends"),
     // Moves.
     planted("moved-before-catch-up", "P1", "M3",
         "a store reports that it has caught up to the fenced positions before it has"),
@@ -272,7 +289,7 @@ mod tests {
     fn mutant_table_rows_are_complete() {
         let names: BTreeSet<&str> = ALL.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), ALL.len(), "a name stands for one mutant");
-        let promises: BTreeSet<String> = (1..=12).map(|number| format!("P{number}")).collect();
+        let promises: BTreeSet<String> = (1..=13).map(|number| format!("P{number}")).collect();
         for Mutant { name, guarantee: promise, rule, what } in ALL {
             let words: Vec<&str> = name.split('-').collect();
             let is_word = |word: &&str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase());

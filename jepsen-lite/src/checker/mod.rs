@@ -60,10 +60,11 @@ pub enum Guarantee {
     P10,
     P11,
     P12,
+    P13,
 }
 
 impl Guarantee {
-    pub const ALL: [Guarantee; 12] = [
+    pub const ALL: [Guarantee; 13] = [
         Guarantee::P1,
         Guarantee::P2,
         Guarantee::P3,
@@ -76,9 +77,10 @@ impl Guarantee {
         Guarantee::P10,
         Guarantee::P11,
         Guarantee::P12,
+        Guarantee::P13,
     ];
 
-    /// Returns the guarantee's identifier, `P1` to `P12`.
+    /// Returns the guarantee's identifier, `P1` to `P13`.
     pub fn number(self) -> &'static str {
         let name = self.name();
         name.split_once(' ').map_or(name, |(number, _)| number)
@@ -98,6 +100,7 @@ impl Guarantee {
             Guarantee::P10 => "P10 leaderless data path",
             Guarantee::P11 => "P11 deletions are final",
             Guarantee::P12 => "P12 only policies remove rows",
+            Guarantee::P13 => "P13 alerts are delivered",
         }
     }
 }
@@ -267,6 +270,7 @@ impl Checkers {
                     "P3" => Guarantee::P3,
                     "D1" | "D2" | "S7" => Guarantee::P11,
                     "D3" | "P12" => Guarantee::P12,
+                    "P13" => Guarantee::P13,
                     _ => Guarantee::P1,
                 };
                 found.add(promise, *at_us, format!("{what}, violating protocol rule {rule}"), None);

@@ -84,6 +84,8 @@ pub enum DerivedData {
     Policies,
     /// Instead of these, simulated tenants that fill a disk, and a retention period that frees it.
     FullDisk,
+    /// Instead of these, a simulated tenant with alerts, and the receivers of their messages.
+    Alerts,
 }
 
 /// Workload parameters: client counts, rates and timeouts.
@@ -293,6 +295,7 @@ pub async fn run(env: Env, run: Run, plan: Plan, targets: Targets, driver: Drive
         DerivedData::Simulated => derived::run(&shared).await,
         DerivedData::Policies => derived::policies::run(&shared).await,
         DerivedData::FullDisk => derived::policies::fill_disk(&shared).await,
+        DerivedData::Alerts => derived::alerts::run(&shared).await,
         DerivedData::Continuous(time) => derived::continuous::run(&shared, time).await,
     };
     for task in running {

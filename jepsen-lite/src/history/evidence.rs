@@ -88,6 +88,10 @@ pub const LIFTS: &str = "lifts";
 pub const OBJECTS_SEARCHED: &str = "objects_searched";
 /// Counts the times that a disk was filled until it refused writes.
 pub const DISKS_FILLED: &str = "disks_filled";
+/// Counts the notifications that a receiver has rejected.
+pub const MESSAGES_REJECTED: &str = "messages_rejected";
+/// Counts the alerts in accepted notifications that were announced as late.
+pub const LATE_ALERTS: &str = "late_alerts";
 
 /// Returns the counters that show a fault of this kind took effect. One nonzero counter suffices.
 pub fn evidence_of(kind: FaultKind) -> &'static [&'static str] {

@@ -25,8 +25,8 @@ pub(super) fn config(name: &str, shape: &Shape) -> Config {
         [storage, meta, fronts].into_iter().find_map(|names| names.iter().position(|other| other == name));
     let zone = position.filter(|_| shape.has_zones).map(|position| ZONES[position % ZONES.len()]);
     let listen = |port: u16| if has(fronts) { format!("0.0.0.0:{port}") } else { String::new() };
-    let interval =
-        |default| if shape.plan.derived_data == DerivedData::Off { default } else { Duration::from_secs(1) };
+    let has_jobs = !matches!(shape.plan.derived_data, DerivedData::Off | DerivedData::Alerts);
+    let interval = |default| if has_jobs { Duration::from_secs(1) } else { default };
     Config {
         node: NodeConfig {
             name: name.into(),

@@ -59,7 +59,7 @@ const SAMPLE_MS: u64 = 1_000;
 const START_UNIX_NANO: u64 = SIMULATION_EPOCH_NANOS + 2 * 3600 * 1_000_000_000 - 20 * 1_000_000;
 
 /// The counters of the clients that scenarios can require.
-const CLIENT_EVIDENCE: [&str; 9] = [
+const CLIENT_EVIDENCE: [&str; 11] = [
     evidence::DERIVED_READS,
     evidence::ALERTS_HELD,
     evidence::BACKUPS_DURING_FAULTS,
@@ -69,6 +69,8 @@ const CLIENT_EVIDENCE: [&str; 9] = [
     evidence::LIFTS,
     evidence::OBJECTS_SEARCHED,
     evidence::DISKS_FILLED,
+    evidence::MESSAGES_REJECTED,
+    evidence::LATE_ALERTS,
 ];
 
 /// Options of a simulation.
@@ -111,8 +113,8 @@ struct Shared {
 /// # Errors
 /// Fails if the simulator fails or the history cannot be written. Violations are returned in the report.
 pub fn run_seed(options: &SimOptions, trace: &Trace) -> Result<SeedReport> {
-    // If the data is unreadable, the final reads take several recovery timeouts to give up.
-    let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERY_TIMEOUT * 12;
+    // If the data is unreadable, the final reads take several recovery timeouts to give up. So does the wait for alerts.
+    let total = Duration::from_millis(FORMED_MS + FAULTS_MS + 60_000) + RECOVERY_TIMEOUT * 16;
     let shape = match options.scenario {
         Some(scenario) => (scenario.shape)(),
         None => Shape::of_seed(options.seed),

@@ -71,6 +71,8 @@ pub(super) struct Shape {
     pub(super) retention: &'static str,
     /// Maximum queueing delay for blocking work when no fault is active.
     pub(super) work_wait_max: Duration,
+    /// The step of simulated time. A longer one makes idle minutes cheaper. It must divide a second.
+    pub(super) tick: Duration,
     /// Whether the simulation may randomly reduce internal size limits (pages, batches, queues) below their
     /// production values.
     pub(super) may_shrink_bounds: bool,
@@ -97,6 +99,7 @@ impl Shape {
             tiers: false,
             retention: "forever",
             work_wait_max: Duration::from_millis(20),
+            tick: Duration::from_millis(1),
             may_shrink_bounds: true,
             alternates_releases: false,
             has_stale_maps: false,
@@ -225,7 +228,7 @@ impl World {
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
             .simulation_duration(duration)
-            .tick_duration(Duration::from_millis(1))
+            .tick_duration(shape.tick)
             .min_message_latency(Duration::from_micros(100))
             .max_message_latency(Duration::from_millis(20))
             .tcp_capacity(4096)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Request;
 use oteld_api::admin::RETENTION_PATH;
+use oteld_api::notifications::ADMIN_DESTINATIONS_PREFIX;
 use oteld_api::rollups::ROLLUPS_PATH;
 use oteld_types::Signal;
 use serde_json::{Value, json};
@@ -275,7 +276,7 @@ impl<'a> Client<'a> {
         loop {
             let front = self.some_front();
             match self.post_once(front, path, body, is_admin).await {
-                Ok(response) if response.status == 200 => {
+                Ok(response) if matches!(response.status, 200 | 204) => {
                     let body = serde_json::from_slice(&response.body).unwrap_or_default();
                     return Ok(Acknowledgement { front: front.clone(), body, was_repeated });
                 }
@@ -297,9 +298,12 @@ impl<'a> Client<'a> {
     ) -> Result<HttpResponse, RequestError> {
         let Shared { pool, plan, .. } = self.shared;
         let address = if is_admin { &front.query } else { &front.otlp_http };
-        let request = Request::post(path)
-            .header("content-type", "application/json")
-            .header("x-scope-orgid", self.tenant);
+        let request = if path.starts_with(ADMIN_DESTINATIONS_PREFIX) {
+            Request::put(path)
+        } else {
+            Request::post(path)
+        };
+        let request = request.header("content-type", "application/json").header("x-scope-orgid", self.tenant);
         pool.exchange(address, request, body.to_string().into(), plan.write_timeout).await
     }
 

@@ -3,11 +3,11 @@
 //! Each has its own tenant and one writer, which retries a write until it is acknowledged. The writer therefore knows the
 //! value of every query, and any response without a warning must have it.
 
+pub(super) mod alerts;
 mod client;
 pub(super) mod continuous;
 mod deletion;
 mod expiry;
-mod late_rows;
 pub(super) mod policies;
 mod rules;
 mod restored;
@@ -36,7 +36,6 @@ const STATISTICS: &str = "statistics";
 const SAMPLING: &str = "sampling";
 const DELETION: &str = "deletion";
 const RULES: &str = "rules";
-const LATE_ROWS: &str = "late-rows";
 
 /// The number of services of a write of points, which spreads it over the shards.
 const SERVICES: u64 = 16;
@@ -79,10 +78,9 @@ pub(super) async fn run(shared: &Shared) -> Vec<String> {
         tail_sampling(client(SAMPLING)),
         deletion::run(client(DELETION)),
         rules::run(client(RULES), TODAY..TODAY + 60 * MINUTE),
-        late_rows::run(client(LATE_ROWS)),
         restored::run(client(RULES))
     );
-    describe_failures::<7>(outcomes.into())
+    describe_failures::<6>(outcomes.into())
 }
 
 fn describe_failures<const N: usize>(outcomes: [Result<(), LivenessFailure>; N]) -> Vec<String> {

@@ -3,6 +3,7 @@
 //! Each fixes the cluster configuration and the faults. The seed determines exact timing, the workload and
 //! scheduling. The result is unknown if the scenario's required events did not occur.
 
+mod alerts;
 mod derived;
 mod known;
 mod policies;
@@ -11,6 +12,7 @@ mod shapes;
 
 use oteld_env::Random;
 
+use self::alerts::ALERTS;
 use self::derived::DERIVED;
 use self::known::KNOWN;
 use self::policies::POLICIES;
@@ -35,7 +37,7 @@ pub struct Scenario {
 
 impl Scenario {
     pub fn all() -> impl Iterator<Item = &'static Scenario> {
-        KNOWN.iter().chain(RULES).chain(DERIVED).chain(POLICIES)
+        KNOWN.iter().chain(RULES).chain(DERIVED).chain(POLICIES).chain(ALERTS)
     }
 
     pub fn find(name: &str) -> Option<&'static Scenario> {

@@ -193,3 +193,12 @@ pub(super) fn has_a_small_disk() -> Shape {
     let plan = Plan { derived_data, writers: 0, readers: 0, meta_sessions: 0, probes: false, ..shape.plan };
     Shape { plan, disk_bytes: (1024 + 600) << 10, wal_keep_bytes: 0, may_shrink_bounds: false, ..shape }
 }
+
+/// Two fronts with rules and destinations, and little else, because some alerts take five minutes.
+pub(super) fn has_alerts() -> Shape {
+    let shape = one_that_never_flushes();
+    let derived_data = DerivedData::Alerts;
+    let plan = Plan { derived_data, writers: 0, readers: 0, meta_sessions: 0, probes: false, ..shape.plan };
+    let tick = Duration::from_millis(5);
+    Shape { plan, tick, shards: 2, work_wait_max: Duration::ZERO, may_shrink_bounds: false, ..shape }
+}

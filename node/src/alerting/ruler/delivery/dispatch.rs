@@ -8,9 +8,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::state::AlertingItem;
-use oteld_env::{Backoff, Random};
+use oteld_env::mutant::PLANTED;
+use oteld_env::{Backoff, Random, mutant};
 use oteld_rules::RuleKind;
-use oteld_rules::notification::{Message, Observer, RuleOutcome};
+use oteld_rules::notification::{Entry, Ledger, Message, Observer, Policy, Route, RuleOutcome, Stage};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
@@ -104,6 +105,21 @@ fn busy_count(lanes: &BTreeMap<LaneId, Lane>, id: &LaneId) -> usize {
     lanes.range(siblings).filter(|(_, lane)| lane.is_busy).count()
 }
 
+/// Removes what the planted bugs lose from a message. Returns whether anything is left.
+fn survives_mutants(message: &mut Message, ledger: &Ledger, route: &Route, policy: &Policy) -> bool {
+    message.entries.retain(|Entry { key, stage, episode, .. }| {
+        let is_lost = *stage == Stage::Firing
+            && episode.ended_at_ms.is_some()
+            && mutant("ended-episode-dropped")
+            || policy.is_silenced(&episode.labels, key.started_at_ms) && mutant("silence-outlasts-its-end");
+        !is_lost
+    });
+    let is_blocked = ledger.failures(route).is_some()
+        && ledger.failure(&message.recipient).is_none()
+        && mutant("failing-address-blocks-others");
+    !is_blocked && !message.entries.is_empty()
+}
+
 impl Ruler {
     /// Delivers notifications. A cluster without destinations causes no work.
     pub(in crate::alerting::ruler) async fn deliver(self: &Arc<Self>) {
@@ -181,7 +197,11 @@ impl Ruler {
             let known = self.ledgers.borrow().get(tenant);
             for (name, route) in &policy.routes {
                 for recipient in &route.recipients {
-                    let messages = known.ledger.due(route, recipient, policy, now_ms);
+                    let mut messages = known.ledger.due(route, recipient, policy, now_ms);
+                    if PLANTED {
+                        messages
+                            .retain_mut(|message| survives_mutants(message, &known.ledger, route, policy));
+                    }
                     let id =
                         LaneId { tenant: tenant.clone(), destination: name.clone(), recipient: recipient.id };
                     due.extend((!messages.is_empty()).then(|| Due {
@@ -216,6 +236,10 @@ impl Ruler {
             outcome = self.transport.send(channel, recipient, &notification) => outcome,
         };
 
+        let outcome =
+            outcome.or_else(
+                |error| if mutant("rejected-message-counts-as-delivered") { Ok(()) } else { Err(error) },
+            );
         let was_failing = self.ledgers.borrow().get(tenant).ledger.failure(recipient).is_some();
         let now_ms = self.now_ms();
         let Err(error) = outcome else {
