@@ -20,6 +20,8 @@ use super::transport::{CONNECTIONS_MAX, request_interval};
 use crate::alerting::ruler::{Catalog, Ruler};
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// A scan starts one message for each recipient, so the next follows this soon after a delivery.
+const BURST_SCAN_DELAY: Duration = Duration::from_millis(25);
 /// A message waits this long for the file of the ledgers, so that its ids survive a crash. A broken disk must not stop it.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -161,6 +163,10 @@ impl Ruler {
                 tokio::select! {
                     biased;
                     Some((id, outcome)) = attempts.next() => {
+                        if outcome.is_delivered {
+                            let deadline = pause.deadline().min(Instant::now() + BURST_SCAN_DELAY);
+                            pause.as_mut().reset(deadline);
+                        }
                         lanes.get_mut(&id).expect("a busy lane is retained").end(outcome, &self.env.random);
                     }
                     () = &mut pause => break,
