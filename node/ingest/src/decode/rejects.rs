@@ -30,6 +30,7 @@ pub(super) enum Reason {
     HistogramSchema,
     HistogramSpans,
     HistogramCount,
+    HistogramTotal,
     HistogramBounds,
     Exemplar,
     TraceId,
@@ -73,6 +74,7 @@ impl Reason {
                 "the spans of a native histogram overlap, are out of range, or do not match its buckets"
             }
             Reason::HistogramCount => "a bucket count of an integer histogram is negative or exceeds 64 bits",
+            Reason::HistogramTotal => "the count of an integer histogram is not the sum of its buckets",
             Reason::HistogramBounds => {
                 "the custom values or zero threshold of a native histogram are invalid for its buckets"
             }

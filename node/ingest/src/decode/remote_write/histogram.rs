@@ -32,12 +32,16 @@ pub(super) fn decode(
     let mut histogram = Box::<SparseHistogram>::default();
     let mut negative = WireBuckets::default();
     let mut positive = WireBuckets::default();
+    let mut has_float_count = false;
     while let Some(key) = reader.key()? {
         // Fields 8 to 10 describe the negative buckets, and fields 11 to 13 the positive ones.
         let side = if key.number <= 10 { &mut negative } else { &mut positive };
         match key.number {
             1 => histogram.count = reader.varint(key)? as f64,
-            2 => histogram.count = reader.double(key)?,
+            2 => {
+                histogram.count = reader.double(key)?;
+                has_float_count = true;
+            }
             3 => histogram.sum = reader.double(key)?,
             4 => histogram.schema = reader.sint32(key)?,
             5 => histogram.zero_threshold = reader.double(key)?,
@@ -68,6 +72,8 @@ pub(super) fn decode(
         (point.flags, *histogram) = (FLAG_NO_RECORDED_VALUE, SparseHistogram::default());
     } else if let Err(reason) = set_buckets(&mut histogram, &negative, &positive) {
         return Ok(Err(reason));
+    } else if !has_float_count && !count_matches_buckets(&histogram) {
+        return Ok(Err(Reason::HistogramTotal));
     }
     Ok(Ok(Point { value: PointValue::NativeHistogram(histogram), ..point }))
 }
@@ -120,6 +126,15 @@ fn set_buckets(
         bounds.is_empty() && histogram.zero_threshold >= 0.0
     };
     if has_valid_bounds { Ok(()) } else { Err(Reason::HistogramBounds) }
+}
+
+/// Checks an integer histogram as Prometheus does. Observations of NaN are in no bucket, and make the sum NaN.
+fn count_matches_buckets(histogram: &SparseHistogram) -> bool {
+    let buckets = histogram.negative.iter().chain(&histogram.positive);
+    let total = histogram.zero_count + buckets.map(|(_, count)| count).sum::<f64>();
+    // Larger counts were rounded.
+    let is_exact = total.min(histogram.count) < (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    !is_exact || total == histogram.count || (total < histogram.count && histogram.sum.is_nan())
 }
 
 impl WireBuckets {

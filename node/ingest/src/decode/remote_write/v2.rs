@@ -73,8 +73,11 @@ impl<'m> Symbols<'m> {
         while let Some(key) = reader.key()? {
             match key.number {
                 1 => reader.repeated_varint(key, |reference| {
-                    let label = pairs.push(self.get(&mut builder.decoder, reference)?);
-                    label.map_or(Ok(()), |label| builder.label(label))
+                    match pairs.push(self.get(&mut builder.decoder, reference)?) {
+                        Some(("", _)) => Err(DecodeError::RemoteWrite("a label has no name")),
+                        Some(label) => builder.label(label),
+                        None => Ok(()),
+                    }
                 })?,
                 2 => builder.sample(reader.message(key)?)?,
                 3 => builder.histogram(reader.message(key)?)?,

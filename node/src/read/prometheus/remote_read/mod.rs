@@ -135,7 +135,9 @@ fn label_list(labels: &Labels) -> Vec<Label> {
 fn histogram(time_ms: i64, stored: &NativeHistogram) -> Histogram {
     let NativeHistogram { count, zero_count, positive, negative, .. } = stored;
     let mut counts = positive.counts().chain(negative.counts()).chain([*count, *zero_count]);
-    if !counts.all(|count| count >= 0.0 && count as i64 as f64 == count) {
+    // OTLP senders can report another count, which is invalid in an integer histogram.
+    let total = zero_count + positive.counts().chain(negative.counts()).sum::<f64>();
+    if total != *count || !counts.all(|count| count >= 0.0 && count as i64 as f64 == count) {
         return float_histogram(time_ms, stored);
     }
     Histogram {
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn only_fractional_counts_are_sent_as_floats() {
+    fn only_fractional_or_inconsistent_counts_are_sent_as_floats() {
         let whole = NativeHistogram {
             count: 7.0,
             positive: [(1, 5.0), (4, 2.0)].into(),
@@ -211,8 +213,13 @@ mod tests {
         };
         let sent = histogram(0, &whole);
         assert_eq!((sent.integer_count, sent.count, sent.positive_deltas), (Some(7), None, vec![5, -3]));
-        let sent = histogram(0, &NativeHistogram { zero_count: 0.5, ..whole });
-        assert_eq!((sent.integer_count, sent.count, sent.positive_counts), (None, Some(7.0), vec![5.0, 2.0]));
+        for (zero_count, count) in [(0.5, 7.5), (0.0, 8.0)] {
+            let sent = histogram(0, &NativeHistogram { zero_count, count, ..whole.clone() });
+            assert_eq!(
+                (sent.integer_count, sent.count, sent.positive_counts),
+                (None, Some(count), vec![5.0, 2.0])
+            );
+        }
     }
 
     #[test]

@@ -114,10 +114,11 @@ proptest! {
         };
         let sum = -1.5;
         let zero_threshold = 0.25;
+        let count = 2 + positive.values().chain(negative.values()).sum::<u32>();
         let expected = SparseHistogram {
             schema: i32::min(schema, 8),
             reset_hint: [ResetHint::Unknown, ResetHint::Reset, ResetHint::NoReset, ResetHint::Gauge][reset_hint as usize],
-            count: 90.0,
+            count: f64::from(count),
             sum,
             zero_threshold,
             zero_count: 2.0,
@@ -127,9 +128,9 @@ proptest! {
         };
         let mut float = Histogram { schema, reset_hint, sum, zero_threshold, ..Histogram::default() };
         (float.positive_spans, float.negative_spans) = (spans(&positive), spans(&negative));
-        let mut integer = Histogram { count_int: 90, zero_count_int: 2, ..float.clone() };
+        let mut integer = Histogram { count_int: count.into(), zero_count_int: 2, ..float.clone() };
         (integer.positive_deltas, integer.negative_deltas) = (deltas(&positive), deltas(&negative));
-        (float.count_float, float.zero_count_float) = (90.0, 2.0);
+        (float.count_float, float.zero_count_float) = (f64::from(count), 2.0);
         (float.positive_counts, float.negative_counts) = (counts(&positive), counts(&negative));
         prop_assert_eq!([integer, float].map(decode_histogram), [Ok(expected.clone()), Ok(expected)]);
     }
@@ -150,7 +151,13 @@ proptest! {
 
 fn buckets(schema: i32, spans: &[(i32, u32)], deltas: &[i64], bounds: &[f64]) -> Histogram {
     let positive_spans = spans.iter().map(|&(offset, length)| Span { offset, length }).collect();
+    // Overflowing deltas are left out, so that they cause their own error.
+    let counts = deltas.iter().scan(0_u32, |count, delta| {
+        *count = count.checked_add_signed(i32::try_from(*delta).ok()?)?;
+        Some(u64::from(*count))
+    });
     Histogram {
+        count_int: counts.sum(),
         schema,
         positive_spans,
         positive_deltas: deltas.into(),
@@ -191,6 +198,23 @@ fn custom_buckets_are_accepted_and_inconsistent_histograms_rejected() {
 }
 
 #[test]
+fn the_count_of_an_integer_histogram_must_match_its_buckets() {
+    let five = Histogram { zero_count_int: 1, ..buckets(0, &[(0, 2)], &[1, 2], &[]) };
+    for (count_int, sum, is_valid) in
+        [(5, 1.0, true), (4, 1.0, false), (6, 1.0, false), (6, f64::NAN, true), (4, f64::NAN, false)]
+    {
+        for version in VERSIONS {
+            let sent = request(vec![histogram("h{}", Histogram { count_int, sum, ..five.clone() })]);
+            let outcome = Front::new(version).decode(&sent.encode_as(version));
+            assert_eq!(outcome.is_ok(), is_valid, "{count_int} {sum}: {outcome:?}");
+        }
+    }
+    // The buckets of a float histogram are estimates.
+    let float = Histogram { count_float: 2.5, positive_counts: vec![1.0], ..buckets(0, &[(0, 1)], &[], &[]) };
+    assert_eq!(decode_histogram(float).unwrap().count, 2.5);
+}
+
+#[test]
 fn the_id_of_a_series_depends_only_on_its_labels() {
     let plain = request(vec![series("m{a=1,b=2}", &[(5, 1.0)])]);
     let expected = Front::new(RemoteWriteVersion::V1).rows(&plain).unwrap()[0].series.id;
@@ -224,6 +248,7 @@ fn symbol_references_are_validated_and_charged() {
     assert!(error(|sent| sent.symbols[0].push('x')).contains("first symbol"));
     assert!(error(|sent| sent.symbols.truncate(3)).contains("outside the symbol table"));
     assert!(error(|sent| sent.timeseries[0].labels_refs.push(1)).contains("odd length"));
+    assert!(error(|sent| sent.timeseries[0].labels_refs.extend([0, 1])).contains("a label has no name"));
     assert!(
         error(|sent| sent.timeseries[1].exemplars[0].labels_refs.push(1)).contains("exemplar is malformed")
     );

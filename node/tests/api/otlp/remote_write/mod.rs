@@ -161,6 +161,34 @@ async fn an_invalid_request_is_rejected_with_the_reason() {
 }
 
 #[tokio::test]
+async fn an_unsupported_format_is_refused_with_the_supported_ones() {
+    const V2: &str = "proto=io.prometheus.write.v2.Request";
+    let server = Server::start().await;
+    let types = format!(
+        "415 accept: application/x-protobuf;{V2}, application/x-protobuf;proto=prometheus.WriteRequest"
+    );
+    for (parameters, encoding, expected) in [
+        ("charset=utf-8".to_owned(), "snappy", "204"),
+        (format!("MODE=\"stateless-st\"; {V2}"), "snappy", "204"),
+        (format!("{V2};mode=later"), "snappy", types.as_str()),
+        (format!("{V2};later=1"), "snappy", types.as_str()),
+        ("mode=stateless".to_owned(), "snappy", types.as_str()),
+        (V2.to_owned(), "zstd", "415 accept-encoding: snappy"),
+        (String::new(), "gzip", "415 accept-encoding: snappy, zstd"),
+    ] {
+        let post = reqwest::Client::new().post(format!("{}/api/v1/write", server.url()));
+        let post = post.header("content-type", format!("application/x-protobuf;{parameters}"));
+        let response = post.header("content-encoding", encoding).body(snappy(&[])).send().await.unwrap();
+        let mut shown = response.status().as_u16().to_string();
+        for (name, value) in response.headers().iter().filter(|(name, _)| name.as_str().starts_with("accept"))
+        {
+            shown += &format!(" {name}: {}", value.to_str().unwrap());
+        }
+        assert_eq!(shown, expected, "{parameters} {encoding}");
+    }
+}
+
+#[tokio::test]
 async fn every_response_confirms_the_items_that_were_written() {
     for (version, content_type) in VERSIONS.into_iter().zip(CONTENT_TYPES) {
         let server = Server::start().await;
