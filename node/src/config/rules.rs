@@ -29,7 +29,7 @@ pub struct RulesConfig {
     /// The default of a group's `query_offset`.
     #[serde(with = "units::duration")]
     pub query_offset: Duration,
-    /// The longest time between two transmissions of a firing alert.
+    /// The time after which Alertmanager gets an unchanged alert again.
     #[serde(with = "units::duration")]
     pub resend_interval: Duration,
     /// Maximum number of concurrent rule queries. A tenant that has none running may exceed it by one.

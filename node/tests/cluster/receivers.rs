@@ -117,7 +117,8 @@ async fn a_silence_withholds_only_new_alerts_from_alertmanager() {
     let dir = TempDir::new().unwrap();
     let alertmanager = Server::start(|_| None).await;
     let setting = format!("rules.alertmanagers={}", alertmanager.url);
-    let (_node, front) = single_node(&dir.path().join("node"), &[&setting]).await;
+    let (_node, front) =
+        single_node(&dir.path().join("node"), &[&setting, "rules.resend_interval=10s"]).await;
     front.load_rules(QUEUE_RULE).await;
     front.set_queue("announced", 21.0).await;
     alertmanager.body_with("announced has 21").await;
@@ -126,7 +127,8 @@ async fn a_silence_withholds_only_new_alerts_from_alertmanager() {
     for job in ["withheld", "brief", "announced", "loud"] {
         front.set_queue(job, 22.0).await;
     }
-    assert!(alertmanager.body_with("loud has 22").await.to_string().contains("announced has 22"));
+    alertmanager.body_with("loud has 22").await;
+    alertmanager.body_with("announced has 22").await;
     front.set_queue("brief", 1.0).await;
     let silences = front.shows("/api/v1/silences", |list| list["silences"][0]["matching_alerts"] == 2).await;
     front.set_queue("loud", 23.0).await;
@@ -153,7 +155,8 @@ async fn every_alertmanager_gets_clues_and_distinct_names() {
     })
     .await;
     let setting = format!("rules.alertmanagers={},{}", current.url, classic.url);
-    let (_node, front) = single_node(&dir.path().join("node"), &[&setting, "statistics.interval=1s"]).await;
+    let settings = [setting.as_str(), "statistics.interval=1s", "rules.resend_interval=10s"];
+    let (_node, front) = single_node(&dir.path().join("node"), &settings).await;
     store_bad_release(&front).await;
     front.load_rules(RULE).await;
 

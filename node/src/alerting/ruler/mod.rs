@@ -17,6 +17,7 @@ mod findings;
 mod samples;
 mod links;
 mod announcements;
+mod resends;
 mod notify;
 mod delivery;
 mod parameters;

@@ -3,7 +3,7 @@
 //! There is no queue. Each request is built from the current state, so a retry never delivers an outdated resolution, and
 //! firing alerts are resent even while evaluations fail or hang.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use tracing::{info, warn};
 use super::announcements::{Announcement, Announcements};
 use super::catalog::{Catalog, GroupId};
 use super::delivery::{ClueSearch, annotations_with, ascii_names, retry_after};
+use super::resends::{Resends, Version};
 use super::states::Snapshot;
 use super::{Ruler, timestamp};
 use crate::config::{ConfigError, RulesConfig};
@@ -141,6 +142,7 @@ impl Posted {
 #[derive(Default)]
 struct Delivery {
     announcements: Announcements,
+    resends: Resends,
     /// The [`Snapshot::sequence`] of the last attempt's state; `None` if the attempt must be repeated.
     sequence: Option<u64>,
     time: Option<Instant>,
@@ -158,7 +160,7 @@ impl Delivery {
 }
 
 impl Ruler {
-    /// Sends the alerts of the owned groups after each evaluation, and at least once per `rules.resend_interval`.
+    /// Sends the due alerts of the owned groups after each evaluation, and at least once per `rules.resend_interval`.
     pub(super) async fn notify(self: &Arc<Self>, alertmanager: &Alertmanager) {
         let mut states = self.states.subscribe();
         let mut deliveries = BTreeMap::<GroupId, Delivery>::new();
@@ -204,10 +206,7 @@ impl Ruler {
             let delivery = deliveries.entry(id.clone()).or_default();
             let announcements = delivery.announcements.update(self, group, &snapshot);
             delivery.awaited = delivery.announcements.running_searches();
-            let posted = |of: &Announcement| self.posted(&id.tenant, of, delivery.announcements.search(of));
-            let alerts = Vec::from_iter(announcements.iter().map(posted));
-
-            let error = self.send_group(alertmanager, &id.tenant, &alerts).await.err();
+            let error = self.send_changes(alertmanager, &id.tenant, &announcements, delivery).await.err();
             let pause = error.as_ref().filter(|error| !error.is_rejection).map(|error| error.retry_after);
             delivery.sequence = pause.is_none().then_some(snapshot.sequence);
             delivery.time = Some(Instant::now());
@@ -241,6 +240,38 @@ impl Ruler {
         for search in searches {
             search.wait(delay).await;
         }
+    }
+
+    /// Sends those alerts of a group that have changed, or are due for a resend.
+    async fn send_changes(
+        &self,
+        alertmanager: &Alertmanager,
+        tenant: &str,
+        announcements: &[Announcement<'_>],
+        delivery: &mut Delivery,
+    ) -> Result<(), SendError> {
+        let current = BTreeSet::from_iter(announcements.iter().map(|announcement| announcement.labels));
+        delivery.resends.retain(|labels| current.contains(labels));
+        let links = self.links(tenant, "");
+        let mut alerts = Vec::new();
+        let mut versions = Vec::new();
+        for announcement in announcements {
+            let search = delivery.announcements.search(announcement);
+            let version = Version {
+                fired_at_ms: announcement.alert.fired_at_ms,
+                resolved_at_ms: announcement.alert.resolved_at_ms,
+                has_clues: search.is_some_and(|search| !search.evidence(&links).is_empty()),
+            };
+            if delivery.resends.is_due(announcement.labels, version, self.config.resend_interval) {
+                alerts.push(self.posted(tenant, announcement, search));
+                versions.push((announcement.labels, version));
+            }
+        }
+        let outcome = self.send_group(alertmanager, tenant, &alerts).await;
+        for (labels, version) in versions {
+            delivery.resends.record(labels, version, outcome.is_ok());
+        }
+        outcome
     }
 
     async fn send_group(
