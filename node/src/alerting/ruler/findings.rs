@@ -11,6 +11,11 @@ impl Ruler {
     pub(super) fn findings(&self, tenant: &str, check: Check) -> Vec<Finding> {
         let interval_ms = self.config.interval.as_millis() as i64;
         match check {
+            Check::RuleFailing if oteld_env::mutant("failing-rule-raises-nothing") => Vec::new(),
+            Check::AlertStorm if oteld_env::mutant("storm-raises-nothing") => Vec::new(),
+            Check::DestinationFailing if oteld_env::mutant("failing-destination-raises-nothing") => {
+                Vec::new()
+            }
             Check::RuleFailing => self.in_groups(tenant, |file, group, state| {
                 failing_rules(file, group, state, interval_ms, self.started_at_ms..self.now_ms())
             }),
