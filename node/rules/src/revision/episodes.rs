@@ -121,8 +121,11 @@ impl<B: History> Pass<'_, B> {
             let is_late = state.alerts.get(labels).is_some_and(|alert| alert.late_ms.is_some());
             let slack_ms = if is_late { 0 } else { step_ms };
             let near = run.last_ms - slack_ms..=run.last_ms + slack_ms;
-            fired.get(labels).is_none_or(|times| times.range(near).next().is_none())
-                && !fired_in(state, labels, run.last_ms + offset_ms)
+            let is_stored = fired.get(labels).is_some_and(|times| times.range(near).next().is_some());
+            // All fronts may have stopped after writing `ALERTS`, and before saving the episode (PROTOCOL, N1).
+            let last_ms = run.last_ms + offset_ms;
+            let is_lost = Some(last_ms) < state.started_at_ms && self.backend.is_forgotten(labels, last_ms);
+            (is_lost || !is_stored) && !fired_in(state, labels, last_ms)
         };
         let episodes =
             runs.into_iter().zip(labels).map(|((series, run), labels)| Episode { series, labels, run });

@@ -56,6 +56,9 @@ pub trait History: Backend {
     /// Returns whether silences have selected an alert at all of these times.
     fn was_silenced(&self, alert: &Labels, time_ms: RangeInclusive<i64>) -> bool;
 
+    /// Returns whether a destination is owed a message about an alert that fired at `time_ms`, and no front remembers that.
+    fn is_forgotten(&self, alert: &Labels, time_ms: i64) -> bool;
+
     /// Returns the event time before which retention may have removed rows that `rule` reads.
     fn expired_ms(&self, rule: &Rule, group: &Group) -> i64;
 }

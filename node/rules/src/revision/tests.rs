@@ -159,6 +159,10 @@ impl History for Shared {
         let silenced_ms = self.0.lock().silenced_ms.clone();
         silenced_ms.is_some_and(|silenced_ms| time_ms.all(|time_ms| silenced_ms.contains(&time_ms)))
     }
+
+    fn is_forgotten(&self, _: &Labels, _: i64) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

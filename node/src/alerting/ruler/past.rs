@@ -76,6 +76,12 @@ impl History for GroupBackend {
         let policy = self.ruler.catalog().policy(&self.id.tenant);
         policy.is_silenced_throughout(alert, *time_ms.start(), *time_ms.end())
     }
+
+    fn is_forgotten(&self, alert: &Labels, time_ms: i64) -> bool {
+        let known = self.ruler.ledgers.borrow().get(&self.id.tenant);
+        let policy = self.ruler.catalog().policy(&self.id.tenant);
+        known.ledger.lacks(alert, time_ms, &policy) && !oteld_env::mutant("stored-alert-counts-as-announced")
+    }
 }
 
 impl GroupBackend {
