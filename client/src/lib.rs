@@ -34,6 +34,8 @@ mod usage;
 pub mod export;
 pub mod import;
 pub mod download;
+#[cfg(feature = "otelctl")]
+pub mod tail;
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::dev::{Ports, terminate, until_ready};
-use crate::process::{PATIENCE, Process};
+use crate::process::{PATIENCE, Process, otelctl, until};
 use crate::send::{Front, Way, logs, now, post};
 
 #[tokio::test]
@@ -55,6 +55,45 @@ async fn tail_streams_new_lines() {
     socket.write_all(&[0x88, 0x80, 0, 0, 0, 0]).await.unwrap();
     let mut rest = Vec::new();
     tokio::time::timeout(PATIENCE, socket.read_to_end(&mut rest)).await.expect("the tail ends").unwrap();
+    terminate(process).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follow_prints_late_lines_once_across_a_restart() {
+    let dir = TempDir::new().unwrap();
+    let ports = Ports::free();
+    let mut arguments = ports.arguments(&dir.path().join("data"));
+    arguments.extend(["--nodes", "1"].map(str::to_owned));
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let start = async || until_ready(Process::start(&arguments, &dir.path().join("log"))).await;
+    let process = start().await;
+    let front = ports.front();
+    let started = now();
+    let send = async |lines: &[(u64, &str)]| {
+        let lines = lines.iter().map(|(age, text)| (started - age * 1_000_000_000, (*text).to_owned()));
+        front.store(&logs("shop", lines), Way::HttpProtobuf).await;
+    };
+    send(&[(30, "hidden"), (20, "newest")]).await;
+
+    let command = ["--endpoint", &front.query, "logs", "--follow", "-n", "1"];
+    let follower = Process::start_binary(&otelctl(), &command, &dir.path().join("follow.log"));
+    let prints = async |expected: &[&str]| {
+        until("the lines are printed once", async || {
+            let output = follower.output();
+            let lines = output.lines().filter_map(|line| Some(line.split_once("shop  ")?.1));
+            if Vec::from_iter(lines) == expected { Ok(()) } else { Err(output.into()) }
+        })
+        .await;
+    };
+    prints(&["newest"]).await;
+    send(&[(6000, "late"), (25, "earlier")]).await;
+    prints(&["newest", "late", "earlier"]).await;
+
+    process.kill();
+    let process = start().await;
+    send(&[(600, "backlog"), (20, "same time")]).await;
+    prints(&["newest", "late", "earlier", "backlog", "same time"]).await;
+    assert!(!follower.output().contains("warning"), "{}", follower.output());
     terminate(process).await;
 }
 

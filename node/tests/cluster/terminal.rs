@@ -42,6 +42,22 @@ async fn logs_are_paged_beyond_the_limit_and_followed() {
         send(&front, "logs", SHOP, json!([record(now(), &format!("Order {number} placed"), &[])])).await;
         expected.push(number);
     }
+
+    // The server tails at most 20 stored lines, and can tell only those from a late one.
+    let arguments = ["--endpoint", &front.query, "logs", "-f", "-n", "50"];
+    let follower = Process::start_binary(&otelctl(), &arguments, &dir.path().join("long.log"));
+    let expected = Vec::from_iter((54..=100).chain(100..=102));
+    until("the stored lines are printed", async || {
+        let output = follower.output();
+        if numbers(&output) == expected { Ok(()) } else { Err(output.into()) }
+    })
+    .await;
+    send(&front, "logs", SHOP, json!([record(time - SECOND, "late", &[])])).await;
+    until("the late line is counted", async || {
+        let output = follower.output();
+        if output.contains("warning: skipped 1 of the lines") { Ok(()) } else { Err(output.into()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

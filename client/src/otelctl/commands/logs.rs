@@ -10,11 +10,12 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use oteld_api::data::{LogRecord, PARTIAL_WARNING_PREFIX};
+use oteld_client::tail::{Gap, Tail, TailMessage, TailStart};
 use oteld_client::{Client, ClientError, Language, QueryTime};
-use oteld_query::logql::ast::Query;
+use oteld_query::Limits;
+use oteld_query::logql::Direction;
 use oteld_query::promql::quoted;
 use oteld_query::search::{self, SearchSignal};
-use oteld_query::{Limits, logql};
 use oteld_types::conventions::display_text;
 use serde_json::Value;
 
@@ -27,18 +28,13 @@ use crate::time::{self, now_unix_nano, parse_time};
 
 /// The default of `query.entries_max`. A server with a lower limit gets smaller requests.
 const PAGE_LINES_MAX: usize = 5000;
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A followed line may arrive this long after its timestamp, or before it.
-const LATENESS_NANOS: u64 = 15_000_000_000;
-/// The number of lines that one poll reads.
-const POLL_LINES_MAX: usize = 100_000;
 /// How long following outlasts an unavailable cluster.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Args)]
 #[command(after_help = "\
 Prints the newest matching lines, the oldest of them first. With -o json, each is one JSON object with all its labels.
---follow shows the lines that arrive within 15 s of their timestamps, and continues after an outage.
+--follow prints each line that arrives within 2 h of its timestamp, or says how many it skipped. It outlasts an outage.
 
 Examples:
   otelctl logs --service payment --level error -f
@@ -87,13 +83,6 @@ impl LogsArguments {
         let text =
             Vec::from_iter(options.chain(self.terms.iter().map(|argument| as_term(argument)))).join(" ");
         let base = self.query.as_deref().unwrap_or_default();
-        if self.follow
-            && let Ok(Query::Logs(mut query)) = logql::parse(base, usize::MAX)
-            && !query.subqueries().is_empty()
-        {
-            let reason = "a semi-join cannot be followed, because spans arrive later than their logs";
-            return Err(ClientError::Invalid(reason.to_owned()));
-        }
         let translation =
             search::translate(SearchSignal::Logs, &text, base, SEARCH_EXTENSIONS, &Limits::default());
         translation.map(|translation| translation.query).map_err(|error| ClientError::Invalid(error.message))
@@ -115,7 +104,7 @@ fn as_term(argument: &str) -> String {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq)]
 struct Line {
     time_unix_nano: u64,
     labels: BTreeMap<String, String>,
@@ -144,18 +133,28 @@ async fn read_page(
     else {
         return Err(ClientError::Invalid("the server's response has no log streams".to_owned()));
     };
+    let lines = lines_of(streams, Direction::Backward);
+    Ok(Lines { has_older: lines.len() >= limit, lines, warnings: query::table::warnings(&answer) })
+}
+
+/// Returns the lines of Loki's streams, which list them in `direction`, with the oldest first.
+fn lines_of(streams: &[Value], direction: Direction) -> Vec<Line> {
     let mut lines = Vec::new();
     for stream in streams {
         let labels: BTreeMap<_, _> = serde_json::from_value(stream["stream"].clone()).unwrap_or_default();
-        // Reversed, so that lines with equal times keep their order.
-        for entry in stream["values"].as_array().into_iter().flatten().rev() {
+        let first = lines.len();
+        for entry in stream["values"].as_array().into_iter().flatten() {
             let [time, text] = [0, 1].map(|index| entry[index].as_str().unwrap_or_default());
             let time_unix_nano = time.parse().unwrap_or_default();
             lines.push(Line { time_unix_nano, labels: labels.clone(), text: text.to_owned() });
         }
+        // Lines with equal times keep their order.
+        if direction == Direction::Backward {
+            lines[first..].reverse();
+        }
     }
     lines.sort_by_key(|line| line.time_unix_nano);
-    Ok(Lines { has_older: lines.len() >= limit, lines, warnings: query::table::warnings(&answer) })
+    lines
 }
 
 /// Reads the newest `limit` lines of `time`, in as many pages as it takes.
@@ -210,74 +209,79 @@ pub(crate) async fn run(
     if start >= end {
         return Err(ClientError::Invalid("--start must be before the end".to_owned()));
     }
+    if arguments.follow {
+        return follow(client, &query, start, arguments, output).await;
+    }
     let Lines { lines, has_older, mut warnings } = read_newest(read, start..end, arguments.limit).await?;
-    let is_open = print(&lines, arguments, output).is_ok();
-    if !arguments.follow {
-        warnings.extend(has_older.then(|| completeness::truncated(arguments.limit, "log lines")));
-        if lines.is_empty() && !has_older {
-            eprintln!(
-                "No lines match from {}. Widen the range with --since, or check the query: {query}",
-                time::format_range(start, end)
-            );
-        }
+    _ = print(&lines, arguments, output);
+    warnings.extend(has_older.then(|| completeness::truncated(arguments.limit, "log lines")));
+    if lines.is_empty() && !has_older {
+        eprintln!(
+            "No lines match from {}. Widen the range with --since, or check the query: {query}",
+            time::format_range(start, end)
+        );
     }
-    let status = completeness::report(&warnings);
-    if !arguments.follow || !is_open {
-        return Ok(status);
-    }
+    Ok(completeness::report(&warnings))
+}
 
-    let mut tail = Tail { start, printed: BTreeMap::new() };
-    if has_older {
-        tail.start = lines.first().map_or(end, |line| line.time_unix_nano);
+/// Prints the messages of the server's live tail until the reader of the output exits.
+async fn follow(
+    client: &Client,
+    query: &str,
+    start_unix_nano: u64,
+    arguments: &LogsArguments,
+    output: Output,
+) -> Result<ExitCode, ClientError> {
+    let mut limit = arguments.limit.clamp(1, PAGE_LINES_MAX);
+    let (mut tail, mut message) = loop {
+        match open_tail(client, query, TailStart::Newest { limit, start_unix_nano }).await {
+            Err(error) if limit > 1 && completeness::exceeds_entries_max(&error) => limit /= 2,
+            opened => break opened?,
+        }
+    };
+    let mut lines = lines_of(&message.streams, Direction::Forward);
+    if lines.len() == limit && limit < arguments.limit {
+        // The message can end among the lines of one time, so the query reads all of them.
+        let end = lines[0].time_unix_nano + 1;
+        lines.retain(|line| line.time_unix_nano >= end);
+        let read = async |time, limit| read_page(client, query, time, limit).await;
+        let older = read_newest(read, start_unix_nano..end, arguments.limit - lines.len()).await?;
+        warn(&older.warnings);
+        lines = [older.lines, lines].concat();
     }
-    tail.unprinted(lines);
-    tail.advance(end);
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let poll = async || {
-            let now = now_unix_nano();
-            Ok((now, read_newest(read, tail.start..now + LATENESS_NANOS, POLL_LINES_MAX).await?))
+    lines.truncate(arguments.limit);
+
+    while print(&lines, arguments, output).is_ok() {
+        warn(&Vec::from_iter(message.dropped_entries.iter().flat_map(describe_gap)));
+        message = if let Ok(next) = tail.next_message().await {
+            next
+        } else {
+            let reopen = async || open_tail(client, query, TailStart::After(&message.position)).await;
+            let first;
+            (tail, first) = with_retries(OUTAGE_MAX, &ProgressBar::hidden(), reopen).await?;
+            first
         };
-        let (now, found) = with_retries(OUTAGE_MAX, &ProgressBar::hidden(), poll).await?;
-        if found.has_older {
-            eprintln!("warning: lines arrive too fast, so some may be skipped; narrow the query");
-        }
-        warn(&found.warnings);
-        if print(&tail.unprinted(found.lines), arguments, output).is_err() {
-            return Ok(status);
-        }
-        // The next poll repeats the range of a partial result.
-        if found.warnings.is_empty() {
-            tail.advance(now);
-        }
+        lines = lines_of(&message.streams, Direction::Forward);
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-/// The overlap of successive polls.
-struct Tail {
-    /// The start of the next poll, in Unix nanoseconds.
-    start: u64,
-    /// How often each line since then has been printed.
-    printed: BTreeMap<Line, usize>,
+/// Returns a tail and its first message.
+async fn open_tail(
+    client: &Client,
+    query: &str,
+    start: TailStart<'_>,
+) -> Result<(Tail, TailMessage), ClientError> {
+    let mut tail = client.tail(query, start).await?;
+    let message = tail.next_message().await?;
+    Ok((tail, message))
 }
 
-impl Tail {
-    /// Returns the lines of a poll that earlier polls did not have, and records them as printed.
-    fn unprinted(&mut self, mut lines: Vec<Line>) -> Vec<Line> {
-        let mut counts = BTreeMap::<Line, usize>::new();
-        lines.retain(|line| {
-            let count = counts.entry(line.clone()).or_default();
-            *count += 1;
-            self.printed.get(line).is_none_or(|printed| *count > *printed)
-        });
-        lines.iter().for_each(|line| *self.printed.entry(line.clone()).or_default() += 1);
-        lines
-    }
-
-    fn advance(&mut self, polled_unix_nano: u64) {
-        self.start = self.start.max(polled_unix_nano.saturating_sub(LATENESS_NANOS));
-        self.printed.retain(|line, _| line.time_unix_nano >= self.start);
-    }
+fn describe_gap(Gap { labels }: &Gap) -> Vec<String> {
+    let skipped = labels.get("skipped").map(|count| {
+        format!("skipped {count} of the lines, which came too fast or out of order; a query without --follow has them")
+    });
+    skipped.into_iter().chain(labels.get("incomplete").cloned()).collect()
 }
 
 /// Fails if the reader of the output has exited.
@@ -366,17 +370,6 @@ mod tests {
                 prop_assert!(2 * equal_times_max >= entries_max);
             }
         }
-    }
-
-    #[test]
-    fn tail_prints_late_and_equal_lines_once_each() {
-        let mut tail = Tail { start: 0, printed: BTreeMap::new() };
-        assert_eq!(tail.unprinted(vec![line(5, "a"), line(5, "a")]).len(), 2);
-        let next = vec![line(3, "late"), line(5, "a"), line(5, "a"), line(5, "a")];
-        assert_eq!(tail.unprinted(next.clone()), [line(3, "late"), line(5, "a")]);
-        assert_eq!(tail.unprinted(next), []);
-        tail.advance(LATENESS_NANOS + 4);
-        assert_eq!((tail.start, tail.printed.len()), (4, 1));
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod parameters;
 mod query;
 mod tail;
 mod tail_cursor;
+mod tail_position;
 mod format;
 mod labels;
 mod fields;

@@ -165,6 +165,7 @@ pub(super) fn tail(
     entries: Vec<Entry>,
     categorized: bool,
     dropped: Option<(Labels, u64)>,
+    position: String,
 ) -> Result<String, LokiError> {
     let mut message = serde_json::Map::new();
     if categorized {
@@ -180,6 +181,7 @@ pub(super) fn tail(
         let dropped = json!([{"labels": labels, "timestamp": time_unix_nano.to_string()}]);
         message.insert("dropped_entries".to_owned(), dropped);
     }
+    message.insert("position".to_owned(), position.into());
     serde_json::to_string(&message).map_err(internal)
 }
 

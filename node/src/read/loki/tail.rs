@@ -1,8 +1,9 @@
 //! Live log tailing over a WebSocket, used by Grafana's "Live" mode and `logcli query --tail`.
 //!
 //! A tail starts with the newest `limit` lines since `start`. It then asks the change logs at which times lines have arrived
-//! through any front, and sends each line once, in time order within a message. If lines arrive too fast, it sends the newest,
-//! and `dropped_entries` has the number of the others in its label `skipped`.
+//! through any front, and sends each line once, in time order within a message. If it cannot tell which lines are new, or they
+//! arrive too fast, `dropped_entries` has their number in its label `skipped`. The label `incomplete` says why lines may be
+//! missing without a number. Each message has a `position`, from which the parameter of that name continues.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -13,6 +14,7 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
+use chrono::DateTime;
 use http::{HeaderMap, StatusCode, Uri};
 use oteld_columnar::model::{Signal, Tenant};
 use oteld_query::QueryError;
@@ -24,6 +26,7 @@ use super::error::LokiError;
 use super::parameters::{Parameters, QUERY_SINCE_NANOS};
 use super::respond;
 use super::tail_cursor::{BUCKET_NANOS, Cursor, Page};
+use super::tail_position::Position;
 use crate::auth::{SUBPROTOCOL_NAME, is_cross_origin};
 use crate::read::execute::change_feed::ChangeFeed;
 use crate::read::execute::logql::{execute, plan};
@@ -36,8 +39,14 @@ const TAILS_MAX: usize = 64;
 /// Delay between two polls of a live tail.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Lines with older timestamps are an import. It also bounds the steps of a count.
-const AGE_MAX: Duration = Duration::from_mins(150);
+/// Lines with older timestamps are an import.
+const AGE_MAX: Duration = Duration::from_hours(2);
+
+/// A position expires when its count covers this much. It also bounds the steps of a count.
+const POSITION_AGE_MAX: Duration = Duration::from_mins(150);
+
+/// The longest delay of the first message by the count of the stored lines.
+const FIRST_COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far into the future a tail queries, to allow for clock skew of log producers.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
@@ -54,8 +63,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// Timeout for sending one WebSocket message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Idle time after which a WebSocket ping is sent, so that proxies keep the connection open.
-const PING_AFTER: Duration = Duration::from_secs(20);
+/// Idle time after which a message without lines renews the position, and keeps the connection open in proxies.
+const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// Maximum size of an incoming WebSocket message. Clients send only control frames.
 const MESSAGE_BYTES_MAX: usize = 4096;
@@ -103,6 +112,9 @@ async fn tail(
     let kind = QueryTime::Range { start_unix_nano: times.start, end_unix_nano: times.end, step_nanos: 1 };
     let query = QueryParameters { kind, limit: parameters.limit()?, direction: Direction::Backward };
     let text = parameters.query()?;
+    let invalid = || LokiError::bad("`position` must be that of a message of a tail");
+    let position = parameters.get("position").map(|text| Position::parse(text).ok_or_else(invalid));
+    let origin = Origin { start: times.start, limit: parameters.limit()?, position: position.transpose()? };
     let mut plan = plan(&parameters.state, text.clone(), query).await?;
     let Plan::Entries(request) = &mut plan else {
         return Err(LokiError::bad("only log queries can be tailed"));
@@ -112,6 +124,8 @@ async fn tail(
             "a semi-join cannot be tailed, because spans arrive later than their logs",
         ));
     }
+    // The client's limit applies only to the initial lines.
+    request.limit = parameters.state.limits.entries_max;
     let busy = || {
         LokiError::status(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -128,7 +142,8 @@ async fn tail(
         plan,
         delay_nanos: delay,
         feed: ChangeFeed::new(Signal::Logs),
-        cursor: Cursor::new(times.start),
+        origin,
+        cursor: None,
         complete_at: Some(Instant::now()),
         _slot: slot,
     };
@@ -140,6 +155,23 @@ fn nanos(duration: Duration) -> u64 {
     duration.as_nanos() as u64
 }
 
+/// What the client wants in the first message.
+struct Origin {
+    start: u64,
+    limit: usize,
+    /// It replaces the other fields.
+    position: Option<Position>,
+}
+
+/// The content of a message.
+struct News {
+    /// Oldest first.
+    lines: Vec<Entry>,
+    skipped: u64,
+    /// Why further lines may be missing.
+    incomplete: Option<String>,
+}
+
 /// State of one live tail connection.
 struct Follower {
     context: RequestContext,
@@ -148,7 +180,9 @@ struct Follower {
     plan: Plan,
     delay_nanos: u64,
     feed: ChangeFeed,
-    cursor: Cursor,
+    origin: Origin,
+    /// `None` before the first message.
+    cursor: Option<Cursor>,
     /// When all shards last responded; `None` once the client has been told that they do not.
     complete_at: Option<Instant>,
     _slot: Arc<Tenant>,
@@ -169,7 +203,7 @@ impl Follower {
                 )
                 .await;
             }
-            let message = match self.next_message().await {
+            let message = match self.next_message(sent.elapsed() > IDLE_MAX).await {
                 Ok(message) => {
                     answered = Instant::now();
                     message.map(|text| Message::Text(text.into()))
@@ -178,8 +212,7 @@ impl Follower {
                 Err(_) if answered.elapsed() < OUTAGE_MAX => None,
                 Err(error) => return close(socket, close_code::ERROR, &error.to_string()).await,
             };
-            let ping = || (sent.elapsed() > PING_AFTER).then(|| Message::Ping(Default::default()));
-            if let Some(message) = message.or_else(ping) {
+            if let Some(message) = message {
                 if !matches!(timeout(SEND_TIMEOUT, socket.send(message)).await, Ok(Ok(()))) {
                     return;
                 }
@@ -195,74 +228,147 @@ impl Follower {
         close(socket, close_code::AWAY, "reached the maximum tail duration of one hour; reconnect").await;
     }
 
-    /// Queries the cluster and returns a message with the unsent lines; `None` if there is nothing to report.
-    async fn next_message(&mut self) -> Result<Option<String>, LokiError> {
+    /// Queries the cluster and returns a message with the unsent lines; `None` if there is nothing to report, unless it `is_due`.
+    async fn next_message(&mut self, is_due: bool) -> Result<Option<String>, LokiError> {
         let Parameters { state, tenant, .. } = &self.parameters;
         let now = state.env.clock.now_unix_nanos();
         let end = if self.delay_nanos == 0 { now + nanos(CLOCK_SKEW_MAX) } else { now - self.delay_nanos };
-        let changed = self.feed.poll(state, tenant, now.saturating_sub(nanos(AGE_MAX))..u64::MAX).await;
-        let mut problem = changed.as_ref().err().map(ToString::to_string);
-        // The available shards have recent lines meanwhile. The feed reports all changes once it succeeds again.
-        let recent = now - nanos(CLOCK_SKEW_MAX)..end;
-        self.cursor.add_changes(changed.unwrap_or_else(|_| Vec::from([recent])));
-
-        // The cursor advances only if the message is complete, because any query can fail.
-        let mut pages = Vec::new();
-        for times in self.cursor.unread(end) {
-            let (found, is_truncated) = self.newest_lines(times.clone()).await?;
-            let incomplete = (!found.incomplete.is_empty()).then(|| found.incomplete.join("; "));
-            let counts = match self.cursor.to_count(&times, &found.value, is_truncated) {
-                Some(times) if incomplete.is_none() => self.count_lines(times).await?,
-                _ => Vec::new(),
-            };
-            pages.push(Page {
-                times,
-                lines: found.value,
-                is_truncated,
-                counts,
-                is_complete: incomplete.is_none(),
-            });
-            problem = problem.or(incomplete);
-        }
-        let (entries, skipped) = self.cursor.advance(pages, now - self.delay_nanos);
-        if let Plan::Entries(request) = &mut self.plan {
-            // The client's limit applies only to the initial lines.
-            request.limit = self.parameters.state.limits.entries_max;
-        }
+        let horizon = now.saturating_sub(nanos(AGE_MAX));
+        let changed = self.feed.poll(state, tenant, horizon..u64::MAX).await;
+        let is_first = self.cursor.is_none();
+        let news = match self.cursor.take() {
+            None => self.first_news(now, end).await?,
+            Some(mut cursor) => {
+                let problem = changed.as_ref().err().map(ToString::to_string);
+                // The available shards have recent lines meanwhile. The feed reports all changes once it succeeds again.
+                let recent = now - nanos(CLOCK_SKEW_MAX)..end;
+                cursor.add_changes(changed.unwrap_or_else(|_| Vec::from([recent])));
+                let news = self.further_news(&mut cursor, end, problem).await;
+                self.cursor = Some(cursor);
+                Some(news?)
+            }
+        };
+        let (Some(News { lines, skipped, incomplete }), Some(cursor)) = (news, &self.cursor) else {
+            return Ok(None);
+        };
 
         let mut gap = Labels::from_iter((skipped > 0).then(|| ("skipped".to_owned(), skipped.to_string())));
-        match problem {
-            None => self.complete_at = Some(Instant::now()),
-            Some(problem) if self.complete_at.take_if(|at| at.elapsed() > OUTAGE_MAX).is_some() => {
-                gap.insert("incomplete".to_owned(), problem);
-            }
-            Some(_) => {}
-        }
-        if entries.is_empty() && gap.is_empty() {
+        gap.extend(incomplete.map(|reason| ("incomplete".to_owned(), reason)));
+        if lines.is_empty() && gap.is_empty() && !is_first && !is_due {
             return Ok(None);
         }
-        let time_unix_nano = entries.first().map_or(now, |entry| entry.time_unix_nano);
-        respond::tail(
-            entries,
-            self.parameters.categorized,
-            (!gap.is_empty()).then_some((gap, time_unix_nano)),
-        )
-        .map(Some)
+        let time_unix_nano = lines.first().map_or(now, |line| line.time_unix_nano);
+        let dropped = (!gap.is_empty()).then_some((gap, time_unix_nano));
+        respond::tail(lines, self.parameters.categorized, dropped, cursor.position(horizon).to_string())
+            .map(Some)
     }
 
-    /// Returns the lines of `times`, newest first, and whether they have reached the limit.
-    async fn newest_lines(&self, times: Range<u64>) -> Result<(QueryOutcome<Vec<Entry>>, bool), LokiError> {
+    /// Creates the cursor. Returns `None` if the client has a position, and should wait until the cluster can count its lines.
+    async fn first_news(&mut self, now: u64, end: u64) -> Result<Option<News>, LokiError> {
+        let horizon = now.saturating_sub(nanos(AGE_MAX));
+        let position = self.origin.position.as_ref();
+        let counted_from = position.map_or(horizon, |position| position.counted_from);
+        let (cursor, mut news) = if (now.saturating_sub(nanos(POSITION_AGE_MAX))..end).contains(&counted_from)
+        {
+            let counted = timeout(FIRST_COUNT_TIMEOUT, self.begin_with_count(counted_from, end)).await;
+            let may_wait = position.is_some() && self.complete_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
+            match counted {
+                Ok(Ok(begun)) => begun,
+                _ if may_wait => return Ok(None),
+                Ok(Err(error)) => self.begin_without_count(now, end, &error.to_string()).await?,
+                Err(_) => self.begin_without_count(now, end, "there are too many to count them").await?,
+            }
+        } else {
+            self.begin_without_count(now, end, "the tail was interrupted for too long").await?
+        };
+        if position.is_none() {
+            news.lines.retain(|line| line.time_unix_nano >= self.origin.start);
+            news.lines.drain(..news.lines.len().saturating_sub(self.origin.limit));
+        }
+        self.cursor = Some(cursor);
+        self.complete_at = Some(Instant::now());
+        Ok(Some(news))
+    }
+
+    /// Counts the stored lines since `start`, so that the tail notices a late one among them.
+    async fn begin_with_count(&self, start: u64, end: u64) -> Result<(Cursor, News), LokiError> {
+        let position = self.origin.position.as_ref();
+        let mut cursor = Cursor::new(start);
+        let shown_from = if position.is_some() { start } else { start.min(self.origin.start) };
+        let page = self.read_page(Some(&cursor), shown_from..end).await?.require_complete()?.value;
+        let (lines, skipped) = cursor.begin(page, position);
+        Ok((cursor, News { lines, skipped, incomplete: None }))
+    }
+
+    /// Follows only the times since the oldest line of one query.
+    async fn begin_without_count(
+        &self,
+        now: u64,
+        end: u64,
+        cause: &str,
+    ) -> Result<(Cursor, News), LokiError> {
+        let position = self.origin.position.as_ref();
+        let shown_from = position.map_or(self.origin.start, |position| position.listed_from).min(end - 1);
+        let page = self.read_page(None, shown_from..end).await?.value;
+        // A sender with a fast clock must not hide the lines of the others.
+        let oldest = page.lines.last().filter(|_| page.is_truncated);
+        let cut = oldest.map_or(shown_from, |oldest| now.min(oldest.time_unix_nano + 1));
+        let start = cut.max(now.saturating_sub(nanos(AGE_MAX)));
+        let mut cursor = Cursor::new(start);
+        let (mut lines, _) = cursor.advance(vec![page]);
+        lines.retain(|line| position.is_none_or(|position| position.lacks(line)));
+        let time = DateTime::from_timestamp_nanos(start as i64).format("%F %T UTC");
+        let incomplete = Some(format!("lines dated before {time} may be missing: {cause}"));
+        Ok((cursor, News { lines, skipped: 0, incomplete }))
+    }
+
+    /// Reads the changed times. The cursor advances only if all queries succeed.
+    async fn further_news(
+        &mut self,
+        cursor: &mut Cursor,
+        end: u64,
+        mut problem: Option<String>,
+    ) -> Result<News, LokiError> {
+        let mut pages = Vec::new();
+        for times in cursor.unread(end) {
+            let found = self.read_page(Some(&*cursor), times).await?;
+            problem = problem.or((!found.incomplete.is_empty()).then(|| found.incomplete.join("; ")));
+            pages.push(found.value);
+        }
+        let (lines, skipped) = cursor.advance(pages);
+        if problem.is_none() {
+            self.complete_at = Some(Instant::now());
+        }
+        let is_lasting = self.complete_at.take_if(|at| at.elapsed() > OUTAGE_MAX).is_some();
+        Ok(News { lines, skipped, incomplete: problem.filter(|_| is_lasting) })
+    }
+
+    /// Reads the newest lines of `times`, and the counts that the cursor needs.
+    async fn read_page(
+        &self,
+        cursor: Option<&Cursor>,
+        times: Range<u64>,
+    ) -> Result<QueryOutcome<Page>, LokiError> {
         let Plan::Entries(mut request) = self.plan.clone() else {
             return Err(QueryError::wrong_reply().into());
         };
         let limit = request.limit;
-        request.time_unix_nano = times;
-        let found = self.run(Plan::Entries(request)).await?.try_map(|result| match result {
-            QueryResult::Entries(entries) => Ok(entries),
+        request.time_unix_nano = times.clone();
+        let found = self.run(Plan::Entries(request)).await?;
+        let is_complete = found.incomplete.is_empty();
+        let mut found = found.try_map(|result| match result {
+            QueryResult::Entries(lines) => {
+                Ok(Page { times, is_truncated: lines.len() >= limit, lines, is_complete, counts: Vec::new() })
+            }
             _ => Err(QueryError::wrong_reply()),
         })?;
-        let is_truncated = found.value.len() >= limit;
-        Ok((found, is_truncated))
+        let page = &mut found.value;
+        if let Some(cursor) = cursor.filter(|_| is_complete)
+            && let Some(times) = cursor.to_count(&page.times, &page.lines, page.is_truncated)
+        {
+            page.counts = self.count_lines(times).await?;
+        }
+        Ok(found)
     }
 
     /// Returns the number of lines in each bucket of `times`, by the last time of the bucket.

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use oteld_columnar::model::RequestId;
 use oteld_env::objects::coalesce;
 use oteld_query::logql::Entry;
+
+use super::tail_position::{LineId, Position, hash_line};
 
 /// Lines are counted in buckets of this length, from the start of the tail.
 pub(super) const BUCKET_NANOS: u64 = 1_000_000_000;
@@ -15,6 +16,8 @@ const GAP_NANOS: u64 = 15 * BUCKET_NANOS;
 const RANGES_MAX: usize = 4;
 /// Maximum number of remembered lines. A line that is older than all of them is only counted.
 const SENT_MAX: usize = 50_000;
+/// Maximum number of lines in a position. An older one that arrives between two connections is only counted.
+const LISTED_MAX: usize = 200;
 
 /// The result of reading a time range.
 pub(super) struct Page {
@@ -27,15 +30,15 @@ pub(super) struct Page {
     pub counts: Vec<(u64, f64)>,
 }
 
-/// The position of a live tail.
+/// The progress of a live tail.
 pub(super) struct Cursor {
-    /// Earlier lines are not part of the tail. The first page moves it to the oldest line within the client's limit.
+    /// Earlier lines are not followed.
     start: u64,
-    has_begun: bool,
     /// The times that may have unsent lines.
     unread: Vec<Range<u64>>,
-    sent: BTreeSet<(u64, (RequestId, u32))>,
+    sent: BTreeSet<LineId>,
     sent_max: usize,
+    listed_max: usize,
     /// `sent` lacks the lines before this time.
     remembered_from: u64,
     /// The number of lines that were sent or reported as skipped, by the start of their bucket.
@@ -46,10 +49,10 @@ impl Cursor {
     pub(super) fn new(start: u64) -> Self {
         Cursor {
             start,
-            has_begun: false,
             unread: Vec::from_iter(std::iter::once(start..u64::MAX)),
             sent: BTreeSet::new(),
             sent_max: SENT_MAX,
+            listed_max: LISTED_MAX,
             remembered_from: 0,
             accounted: BTreeMap::new(),
         }
@@ -80,21 +83,42 @@ impl Cursor {
     ) -> Option<Range<u64>> {
         let cut = lines.last().filter(|_| is_truncated).map_or(0, |oldest| oldest.time_unix_nano + 1);
         let end = cut.max(self.remembered_from).min(times.end);
-        (self.has_begun && times.start < end)
-            .then(|| self.bucket(times.start)..self.bucket(end - 1) + BUCKET_NANOS)
+        let start = times.start.max(self.start);
+        (start < end).then(|| self.bucket(start)..self.bucket(end - 1) + BUCKET_NANOS)
+    }
+
+    /// Takes the first page, which covers all times since the start, as the lines that precede the tail. Returns those that
+    /// the client lacks, oldest first, and the number of further lines that have arrived since its `position`.
+    pub(super) fn begin(&mut self, page: Page, position: Option<&Position>) -> (Vec<Entry>, u64) {
+        let counted = self.to_count(&page.times, &page.lines, page.is_truncated);
+        let (mut lines, _) = self.advance(vec![page]);
+        // An unknown line of these buckets may be one that was counted.
+        self.remembered_from = self.remembered_from.max(counted.map_or(0, |times| times.end));
+        let Some(position) = position else { return (lines, 0) };
+        lines.retain(|line| position.lacks(line));
+        let known = position.count.saturating_add(lines.len() as u64);
+        (lines, self.count_since(self.start).saturating_sub(known))
+    }
+
+    /// Returns the position from which another connection follows the lines since about `horizon`.
+    pub(super) fn position(&self, horizon: u64) -> Position {
+        let counted_from = self.bucket(horizon.max(self.start));
+        let unlisted = self.sent.iter().nth_back(self.listed_max).map_or(0, |(time, _)| time + 1);
+        let listed_from = unlisted.max(self.remembered_from).max(counted_from);
+        let listed = self.sent.iter().rev().take_while(|(time, _)| *time >= listed_from);
+        let listed = listed.copied().map(hash_line).collect();
+        Position { count: self.count_since(counted_from), counted_from, listed, listed_from }
+    }
+
+    fn count_since(&self, bucket: u64) -> u64 {
+        self.accounted.range(bucket..).map(|(_, count)| count).sum()
     }
 
     /// Returns the new lines of `pages`, oldest first, and the number of further lines that are skipped.
-    pub(super) fn advance(&mut self, pages: Vec<Page>, now: u64) -> (Vec<Entry>, u64) {
+    pub(super) fn advance(&mut self, pages: Vec<Page>) -> (Vec<Entry>, u64) {
         let mut new = Vec::new();
         let mut skipped = 0;
-        for Page { times, lines, is_truncated, is_complete, counts } in pages {
-            if !self.has_begun
-                && let Some(oldest) = lines.last().filter(|_| is_truncated)
-            {
-                // A sender with a fast clock must not hide the lines of the others.
-                self.start = self.start.max(now.min(oldest.time_unix_nano + 1));
-            }
+        for Page { times, lines, is_complete, counts, .. } in pages {
             for line in lines.into_iter().rev() {
                 let time = line.time_unix_nano;
                 if time >= self.remembered_from && self.sent.insert((time, line.key)) {
@@ -117,7 +141,6 @@ impl Cursor {
                 self.unread = self.unread.iter().flat_map(others).filter(|other| !other.is_empty()).collect();
             }
         }
-        self.has_begun = true;
         while self.sent.len() > self.sent_max
             && let Some((time, _)) = self.sent.pop_first()
         {
@@ -136,6 +159,7 @@ impl Cursor {
 mod tests {
     use std::sync::Arc;
 
+    use oteld_columnar::model::RequestId;
     use oteld_query::logql::Labels;
     use proptest::prelude::*;
 
@@ -143,46 +167,68 @@ mod tests {
 
     const SECOND: u64 = BUCKET_NANOS;
 
-    /// The timestamps of the stored lines. The index of a line is its id.
-    #[derive(Default)]
-    struct Store(Vec<u64>);
+    /// The stored lines, and what a client has received about them.
+    struct Model {
+        /// The timestamps. The index of a line is its id.
+        stored: Vec<u64>,
+        /// The maximum number of lines of a query.
+        limit: usize,
+        cursor: Cursor,
+        sent: Vec<usize>,
+        skipped: usize,
+    }
 
-    impl Store {
-        /// Stores `new` lines, and polls at the time `now`. Returns the ids of the lines to send, and the number of skipped ones.
-        fn poll(
-            &mut self,
-            cursor: &mut Cursor,
-            now: u64,
-            new: &[u64],
-            limit: usize,
-            is_complete: bool,
-        ) -> (Vec<usize>, u64) {
-            self.0.extend(new);
-            cursor.add_changes(new.iter().map(|time| *time..time + 1).collect());
-            let pages = cursor.unread(now + 10 * SECOND).into_iter().map(|times| {
-                let lines = self
-                    .0
-                    .iter()
-                    .enumerate()
-                    .filter(|(id, time)| times.contains(time) && (is_complete || id % 2 == 0));
-                let mut lines = Vec::from_iter(lines.map(|(id, time)| line(id, *time)));
-                lines.sort_by_key(|line| std::cmp::Reverse((line.time_unix_nano, line.key)));
-                lines.truncate(limit);
-                let is_truncated = lines.len() == limit;
-                let counted =
-                    cursor.to_count(&times, &lines, is_truncated).filter(|_| is_complete).unwrap_or_default();
-                let count = |start| {
-                    self.0.iter().filter(|time| (start..start + SECOND).contains(*time)).count() as f64
-                };
-                let counts = counted
-                    .step_by(SECOND as usize)
-                    .map(|start| (start + SECOND - 1, count(start)))
-                    .collect();
-                Page { times, lines, is_truncated, is_complete, counts }
-            });
-            let pages = pages.collect();
-            let (lines, skipped) = cursor.advance(pages, now);
-            (lines.iter().map(|line| line.key.0.0 as usize).collect(), skipped)
+    impl Model {
+        /// Starts a tail at the time `now`, whose client shows none of the stored lines.
+        fn new(stored: Vec<u64>, limit: usize, cursor: Cursor, now: u64) -> Self {
+            let mut model = Model { stored, limit, cursor, sent: Vec::new(), skipped: 0 };
+            let page = model.read(0..now + 10 * SECOND, true);
+            model.cursor.begin(page, None);
+            model
+        }
+
+        fn store(&mut self, new: &[u64]) {
+            self.stored.extend(new);
+            self.cursor.add_changes(new.iter().map(|time| *time..time + 1).collect());
+        }
+
+        fn poll(&mut self, now: u64, is_complete: bool) {
+            let unread = self.cursor.unread(now + 10 * SECOND);
+            let pages = unread.into_iter().map(|times| self.read(times, is_complete)).collect();
+            let message = self.cursor.advance(pages);
+            self.receive(message);
+        }
+
+        fn reconnect(&mut self, now: u64) {
+            let position = Position::parse(&self.cursor.position(0).to_string()).unwrap();
+            let Cursor { sent_max, listed_max, .. } = self.cursor;
+            self.cursor = Cursor { sent_max, listed_max, ..Cursor::new(position.counted_from) };
+            let page = self.read(position.counted_from..now + 10 * SECOND, true);
+            let message = self.cursor.begin(page, Some(&position));
+            self.receive(message);
+        }
+
+        fn receive(&mut self, (lines, skipped): (Vec<Entry>, u64)) {
+            assert!(lines.is_sorted_by_key(|line| line.time_unix_nano));
+            self.sent.extend(lines.iter().map(|line| line.key.0.0 as usize));
+            self.skipped += skipped as usize;
+        }
+
+        /// An incomplete page lacks every other line.
+        fn read(&self, times: Range<u64>, is_complete: bool) -> Page {
+            let lines = self.stored.iter().enumerate();
+            let lines = lines.filter(|(id, time)| times.contains(*time) && (is_complete || id % 2 == 0));
+            let mut lines = Vec::from_iter(lines.map(|(id, time)| line(id, *time)));
+            lines.sort_by_key(|line| std::cmp::Reverse((line.time_unix_nano, line.key)));
+            lines.truncate(self.limit);
+            let is_truncated = lines.len() == self.limit;
+            let counted = self.cursor.to_count(&times, &lines, is_truncated).filter(|_| is_complete);
+            let count = |start: u64| {
+                self.stored.iter().filter(|time| (start..start + SECOND).contains(*time)).count() as f64
+            };
+            let buckets = counted.unwrap_or_default().step_by(SECOND as usize);
+            let counts = buckets.map(|start| (start + SECOND - 1, count(start))).collect();
+            Page { times, lines, is_truncated, is_complete, counts }
         }
     }
 
@@ -198,50 +244,60 @@ mod tests {
     }
 
     proptest! {
-        /// Lines arrive up to 200 s late or 20 s early, with half seconds as timestamps.
+        /// Lines arrive up to 200 s late or 20 s early, with half seconds as timestamps. A step has the new lines, whether its
+        /// poll is complete, and whether the client reconnects first.
         #[test]
         fn every_line_is_sent_once_or_counted_as_skipped(
-            polls in prop::collection::vec((prop::collection::vec(0..440_u64, 0..12), prop::bool::weighted(0.8)), 1..20),
+            past in prop::collection::vec(0..400_u64, 0..30),
+            steps in prop::collection::vec(
+                (prop::collection::vec(0..440_u64, 0..12), prop::bool::weighted(0.8), prop::bool::weighted(0.2)),
+                1..20,
+            ),
             limit in prop_oneof![2..8_usize, Just(1000)],
             sent_max in prop_oneof![1..20_usize, Just(1000)],
+            listed_max in prop_oneof![0..20_usize, Just(1000)],
         ) {
-            let mut cursor = Cursor { sent_max, ..Cursor::new(0) };
-            let mut store = Store::default();
-            store.poll(&mut cursor, 200 * SECOND, &[], limit, true);
-            let mut sent = BTreeSet::new();
-            let mut skipped = 0;
-            let idle = std::iter::repeat_n((Vec::new(), true), 12);
-            for ((halves, is_complete), second) in polls.into_iter().chain(idle).zip(200..) {
-                let new = Vec::from_iter(halves.iter().map(|half| (second - 200) * SECOND + half * SECOND / 2));
-                let (ids, more) = store.poll(&mut cursor, second * SECOND, &new, limit, is_complete);
-                prop_assert!(ids.is_sorted_by_key(|id| store.0[*id]));
-                prop_assert!(ids.into_iter().all(|id| sent.insert(id)));
-                skipped += more as usize;
+            let cursor = Cursor { sent_max, listed_max, ..Cursor::new(0) };
+            let mut model = Model::new(past.iter().map(|half| half * SECOND / 2).collect(), limit, cursor, 200 * SECOND);
+            let idle = std::iter::repeat_n((Vec::new(), true, false), 12);
+            for ((halves, is_complete, reconnects), second) in steps.into_iter().chain(idle).zip(200..) {
+                model.store(&Vec::from_iter(halves.iter().map(|half| (second - 200) * SECOND + half * SECOND / 2)));
+                if reconnects {
+                    model.reconnect(second * SECOND);
+                }
+                model.poll(second * SECOND, is_complete);
             }
-            prop_assert!(sent.len() + skipped >= store.0.len());
-            prop_assert!(skipped <= store.0.len());
-            prop_assert!(skipped == 0 || limit.min(sent_max) < 1000);
+            let Model { stored, sent, skipped, .. } = model;
+            let arrived = stored.len() - past.len();
+            prop_assert_eq!(BTreeSet::from_iter(&sent).len(), sent.len());
+            prop_assert!(sent.iter().all(|id| *id >= past.len()));
+            prop_assert!(sent.len() + skipped >= arrived);
+            prop_assert!(skipped <= arrived);
+            prop_assert!(skipped == 0 || limit.min(sent_max).min(listed_max) < 1000);
         }
     }
 
     #[test]
-    fn lines_before_the_initial_limit_never_follow() {
-        let mut cursor = Cursor::new(0);
-        let mut store = Store::default();
-        let backlog = Vec::from_iter((90..100).map(|second| second * SECOND));
-        assert_eq!(store.poll(&mut cursor, 100 * SECOND, &backlog, 3, true), (vec![7, 8, 9], 0));
-        let new = [92, 98, 100, 100, 101, 102].map(|second| second * SECOND);
-        assert_eq!(store.poll(&mut cursor, 102 * SECOND, &new, 3, true), (vec![13, 14, 15], 2));
+    fn line_dated_before_the_first_page_is_counted() {
+        let seconds = |all: &[u64]| Vec::from_iter(all.iter().map(|second| second * SECOND));
+        let mut model = Model::new(seconds(&[90, 92, 97, 98, 99]), 3, Cursor::new(0), 100 * SECOND);
+        model.store(&seconds(&[92, 100]));
+        model.poll(100 * SECOND, true);
+        assert_eq!((model.sent, model.skipped), (vec![6], 1));
     }
 
     #[test]
-    fn fast_sender_clock_hides_no_lines() {
-        let mut cursor = Cursor::new(0);
-        let mut store = Store::default();
-        assert_eq!(
-            store.poll(&mut cursor, 100 * SECOND, &[99 * SECOND, 105 * SECOND], 1, true),
-            (vec![1], 0)
-        );
-        assert_eq!(store.poll(&mut cursor, 101 * SECOND, &[101 * SECOND], 10, true), (vec![2], 0));
+    fn reconnect_sends_a_second_line_of_the_same_time() {
+        let mut model = Model::new(vec![99 * SECOND], 10, Cursor::new(0), 100 * SECOND);
+        model.store(&[99 * SECOND, 50 * SECOND]);
+        model.reconnect(110 * SECOND);
+        assert_eq!((model.sent, model.skipped), (vec![2, 1], 0));
+    }
+
+    #[test]
+    fn position_counts_only_the_lines_since_its_horizon() {
+        let model = Model::new(vec![SECOND, 5 * SECOND, 9 * SECOND], 10, Cursor::new(0), 10 * SECOND);
+        let Position { count, counted_from, listed, .. } = model.cursor.position(5 * SECOND + 1);
+        assert_eq!((count, counted_from, listed.len()), (2, 5 * SECOND, 2));
     }
 }
