@@ -35,12 +35,23 @@ pub(super) async fn list(
     let active = ruler.active_alerts(&tenant.0).into_iter();
     let firing = active.filter(|(_, alert)| alert.state() == AlertState::Firing);
     let firing = BTreeSet::from_iter(firing.map(|(labels, alert)| (labels, alert.active_at_ms / 1000)));
-    let episode = |of: &PastEpisode| AlertEpisode {
-        labels: of.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-        active_at: timestamp(of.active_at_ms),
-        first_firing_at: timestamp(of.first_ms),
-        last_firing_at: timestamp(of.last_ms),
-        is_firing: firing.contains(&(of.labels.clone(), of.active_at_ms / 1000)),
+    let waiting = ruler.waiting_alerts(&tenant.0);
+    let policy = ruler.catalog_at(0).await.policy(&tenant.0);
+    let mut seen = BTreeSet::new();
+    let episode = |of: &PastEpisode| {
+        let is_latest = seen.insert(of.labels.clone());
+        let is_firing = firing.contains(&(of.labels.clone(), of.active_at_ms / 1000));
+        AlertEpisode {
+            labels: of.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            active_at: timestamp(of.active_at_ms),
+            first_firing_at: timestamp(of.first_ms),
+            last_firing_at: timestamp(of.last_ms),
+            is_firing,
+            is_waiting: is_latest
+                && !is_firing
+                && waiting.iter().any(|name| name == of.labels.get("alertname")),
+            is_silenced: policy.is_silenced(&of.labels, if is_firing { ruler.now_ms() } else { of.last_ms }),
+        }
     };
     let history =
         AlertHistory { total: episodes.len(), episodes: episodes.iter().take(limit).map(episode).collect() };

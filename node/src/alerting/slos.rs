@@ -31,6 +31,7 @@ pub(super) async fn list(
             version: catalog.version(id),
             period_seconds: (objective.period_ms / 1000) as u64,
             firing,
+            is_waiting: state.rules.is_empty(),
             error: state.rules.values().find_map(RuleState::failure).map(str::to_owned),
             queries: objective.queries,
         });

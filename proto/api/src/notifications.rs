@@ -231,4 +231,10 @@ pub struct AlertEpisode {
     pub last_firing_at: String,
     /// Whether it still fires now.
     pub is_firing: bool,
+    /// Whether it may still fire, because its rule awaits its first evaluation, as after a restart.
+    #[serde(default)]
+    pub is_waiting: bool,
+    /// Whether a silence selects it now if it still fires, and otherwise at its end. Expired silences are kept for a day.
+    #[serde(default)]
+    pub is_silenced: bool,
 }

@@ -71,6 +71,9 @@ pub struct SloStatus {
     pub period_seconds: u64,
     /// The `severity` of each of its alerts that fires: `critical` for a fast burn, and `warning` for a slow one.
     pub firing: Vec<String>,
+    /// Whether its rules await their first evaluation, as after a restart. `firing` is then empty.
+    #[serde(default)]
+    pub is_waiting: bool,
     /// Why one of its rules fails.
     pub error: Option<String>,
     pub queries: SloQueries,

@@ -131,10 +131,17 @@ pub(crate) async fn run(
         RulesCommand::Alerts => {
             let rules = Vec::from_iter(client.rule_groups().await?.into_iter().flat_map(|group| group.rules));
             let failing = rules.iter().filter(|rule| rule.last_error.is_some()).count();
+            let waiting =
+                rules.iter().filter(|rule| rule.alerting.is_some() && rule.health == "unknown").count();
             let alerts = Vec::from_iter(
                 rules.into_iter().filter_map(|rule| rule.alerting).flat_map(|rule| rule.alerts),
             );
             print(output, &alerts, || render_alerts(&alerts));
+            if waiting > 0 {
+                eprintln!(
+                    "warning: rules that await their first evaluation: {waiting}; their alerts are not listed yet"
+                );
+            }
             if failing > 0 {
                 eprintln!(
                     "warning: failing rules: {failing}; alerts may be outdated, see `otelctl rules list`"

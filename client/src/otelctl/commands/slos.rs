@@ -47,13 +47,14 @@ fn render(reports: &[SloReport]) -> String {
         return "The tenant has no SLOs. Add some to a rule file, under `slos`.".to_owned();
     }
     let mut table = table(&["SLO", "OBJECTIVE", "PERIOD", "BUDGET LEFT", "FIRING", "FILE"], &[1, 3]);
-    for SloReport { status: SloStatus { slo, file, firing, .. }, budget_left } in reports {
+    for SloReport { status: SloStatus { slo, file, firing, is_waiting, .. }, budget_left } in reports {
+        let not_firing = if *is_waiting { "not evaluated yet" } else { "-" };
         table.add_row([
             cell(&slo.name),
             format!("{} %", slo.objective),
             slo.period.clone().unwrap_or("30d".to_owned()),
             budget_left.map_or("-".to_owned(), |share| format!("{:.1} %", 100.0 * share)),
-            if firing.is_empty() { "-".to_owned() } else { firing.join(", ") },
+            if firing.is_empty() { not_firing.to_owned() } else { firing.join(", ") },
             cell(file),
         ]);
     }

@@ -11,7 +11,7 @@ mod message;
 pub use ledger::{Episode, EpisodeKey, Ledger, RETENTION_MS, Stage};
 pub use message::{Entry, Message};
 pub(crate) use observe::OPEN_PER_NAME_MAX;
-pub use observe::{Observer, RuleOutcome};
+pub use observe::{END_ANNOTATION, Observer, RuleOutcome};
 pub use policy::{AlertSelector, Destination, Policy, Recipient, Route, Silence};
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use oteld_query::promql::Labels;
 
 use super::ledger::{Episode, EpisodeKey, Ledger, fingerprint};
 use super::policy::Policy;
+use crate::group::Rule;
 use crate::state::{Alert, AlertState, RuleState};
 
 /// Maximum number of open episodes per alert name. Further alerts wait until one ends.
@@ -16,16 +17,29 @@ pub(crate) const OPEN_PER_NAME_MAX: usize = 1000;
 /// file.
 const GRACE_INTERVALS: i64 = 2;
 
+/// The annotation that says why an episode has ended, if its condition may still hold.
+pub const END_ANNOTATION: &str = "oteld_end";
+const RULE_DELETED: &str = "The rule was deleted. The condition may still hold.";
+const RULE_EDITED: &str =
+    "The rule was edited, and no longer has these labels. The condition may still hold.";
+
 /// An alerting rule and its latest evaluation.
 #[derive(Clone, Copy, Debug)]
 pub struct RuleOutcome<'a> {
-    pub name: &'a str,
+    pub rule: &'a Rule,
     pub interval_ms: i64,
     /// `None` if no front has evaluated it.
     pub state: Option<&'a RuleState>,
 }
 
 impl RuleOutcome<'_> {
+    /// Returns whether an alert of the rule's name has all labels that the rule sets without a template.
+    fn may_produce(&self, labels: &Labels) -> bool {
+        let mut fixed =
+            self.rule.labels.iter().filter(|(name, value)| *name != "alertname" && !value.contains("{{"));
+        fixed.all(|(name, value)| labels.get(name) == value.as_str())
+    }
+
     /// Returns whether the rule would have an alert that began to fire at `fired_ms`, if it still did.
     fn is_conclusive_since(&self, fired_ms: i64) -> bool {
         self.state.is_some_and(|state| {
@@ -64,26 +78,32 @@ impl Observer {
         for (labels, (alert, _)) in &alerts {
             ledger.resolve(labels, alert, policy);
         }
-        let active = alerts.iter().filter(|(_, (alert, _))| alert.state() != AlertState::Inactive);
-        self.end_missing(ledger, &active.map(|(labels, _)| *labels).collect(), rules, now_ms);
 
         let mut open_counts = ledger.open_counts();
-        for (labels, (alert, evaluated_at_ms)) in alerts {
+        let mut opened_names = BTreeSet::new();
+        for (&labels, &(alert, evaluated_at_ms)) in &alerts {
             let count = open_counts.entry(labels.get("alertname").to_owned()).or_default();
             if alert.state() == AlertState::Firing
                 && *count < OPEN_PER_NAME_MAX
                 && policy.wants(labels, now_ms)
+                && ledger.open(labels, alert, evaluated_at_ms)
             {
-                *count += usize::from(ledger.open(labels, alert, evaluated_at_ms));
+                *count += 1;
+                opened_names.insert(labels.get("alertname"));
             }
         }
+        let active = alerts.iter().filter(|(_, (alert, _))| alert.state() != AlertState::Inactive);
+        self.end_missing(ledger, &active.map(|(labels, _)| *labels).collect(), &opened_names, rules, now_ms);
         ledger.expire(now_ms);
     }
 
+    /// Ends the episodes whose alerts have disappeared. After an edit of a rule's labels, they end in the message in which the
+    /// first new alert starts, so the receiver sees neither both nor none.
     fn end_missing(
         &mut self,
         ledger: &mut Ledger,
         active: &BTreeSet<&Labels>,
+        opened_names: &BTreeSet<&str>,
         rules: &[RuleOutcome<'_>],
         now_ms: i64,
     ) {
@@ -92,14 +112,23 @@ impl Observer {
             if episode.ended_at_ms.is_some() || active.contains(&episode.labels) {
                 continue;
             }
-            let own_rules = Vec::from_iter(rules.iter().filter(|rule| rule.name == episode.name()));
-            if !own_rules.iter().all(|rule| rule.is_conclusive_since(key.started_at_ms)) {
+            let own_rules = Vec::from_iter(rules.iter().filter(|of| of.rule.name == episode.name()));
+            let has_rule = own_rules.iter().any(|rule| rule.may_produce(&episode.labels));
+            if has_rule && !own_rules.iter().all(|rule| rule.is_conclusive_since(key.started_at_ms)) {
                 continue;
             }
-            let interval_ms = own_rules.iter().map(|rule| rule.interval_ms).max();
+            let grace_ms = own_rules.iter().map(|of| {
+                // The alert of an edited rule is pending again.
+                GRACE_INTERVALS * of.interval_ms + if has_rule { 0 } else { of.rule.for_ms }
+            });
+            let grace_ms = grace_ms.max().unwrap_or(GRACE_INTERVALS * self.default_interval_ms);
             let since_ms = previous.get(key).copied().unwrap_or(now_ms);
-            if now_ms - since_ms >= GRACE_INTERVALS * interval_ms.unwrap_or(self.default_interval_ms) {
+            if now_ms - since_ms >= grace_ms || !has_rule && opened_names.contains(episode.name()) {
                 episode.ended_at_ms = Some(now_ms.max(key.started_at_ms + 1));
+                if !has_rule {
+                    let cause = if own_rules.is_empty() { RULE_DELETED } else { RULE_EDITED };
+                    episode.annotations.set(END_ANNOTATION, cause);
+                }
             } else {
                 self.missing_since_ms.insert(*key, since_ms);
             }

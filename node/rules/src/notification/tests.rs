@@ -57,7 +57,7 @@ impl Front {
 
     /// Returns the message of the first recipient.
     fn due(&mut self, tenant: &Tenant, state: Option<&RuleState>) -> Option<Message> {
-        let rules = [RuleOutcome { name: "Down", interval_ms: TICK_MS, state }];
+        let rules = [RuleOutcome { rule: &tenant.rule, interval_ms: TICK_MS, state }];
         self.observer.observe(&mut self.ledger, &rules, &tenant.policy, tenant.now_ms);
         self.ledger.due(tenant.route(), &tenant.route().recipients[0], &tenant.policy, tenant.now_ms).pop()
     }
@@ -340,7 +340,27 @@ fn a_missing_alert_ends_only_after_complete_evaluations_without_it() {
         tenant.now_ms += TICK_MS;
         front.observer.observe(&mut front.ledger, &[], &tenant.policy, tenant.now_ms);
     }
-    assert_eq!(front.due(&tenant, None).unwrap().entries[0].stage, Stage::Resolved);
+    let entry = front.due(&tenant, None).unwrap().entries.remove(0);
+    assert_eq!(entry.stage, Stage::Resolved);
+    assert!(entry.episode.annotations.get(END_ANNOTATION).contains("deleted"));
+}
+
+#[test]
+fn an_edited_label_replaces_the_alert_in_one_message() {
+    for pending_ticks in [0, 5] {
+        let (mut front, mut tenant) = start(DeliveryOptions::default());
+        assert_eq!(front.tick(&mut tenant, &[1]), "+1");
+        // The rule now gives its alert the label of host 2, and starts over.
+        tenant.rule.labels.insert("host".to_owned(), "2".to_owned());
+        tenant.rule.for_ms = pending_ticks * TICK_MS;
+        tenant.state = RuleState::default();
+        for _ in 0..pending_ticks {
+            assert_eq!(front.tick(&mut tenant, &[2]), "");
+        }
+        assert_eq!([(); 2].map(|()| front.tick(&mut tenant, &[2])), ["-1 +2", ""]);
+        let causes = front.ledger.episodes.values().map(|episode| episode.annotations.get(END_ANNOTATION));
+        assert_eq!(causes.filter(|cause| cause.contains("edited")).count(), 1);
+    }
 }
 
 #[test]

@@ -99,9 +99,15 @@ fn paginate(mut groups: Vec<GroupStatus>, Page { token, limit }: Page) -> Result
     Ok(data)
 }
 
+/// Unlike Prometheus, it adds `waitingRules` if the list may lack alerts.
 fn alerts(ruler: &Ruler, tenant: &str) -> Value {
     let rules = group_statuses(ruler, tenant, true).into_iter().flat_map(|group| group.rules);
-    json!({ "alerts": Vec::from_iter(rules.filter_map(|rule| rule.alerting).flat_map(|rule| rule.alerts)) })
+    let alerts = Vec::from_iter(rules.filter_map(|rule| rule.alerting).flat_map(|rule| rule.alerts));
+    let mut data = json!({ "alerts": alerts });
+    if let waiting @ 1.. = ruler.waiting_alerts(tenant).len() {
+        data["waitingRules"] = waiting.into();
+    }
+    data
 }
 
 fn alertmanagers(ruler: &Ruler) -> Value {

@@ -17,7 +17,8 @@ use tracing::{info, warn};
 
 use super::announcements::{Announcement, Announcements};
 use super::catalog::{Catalog, GroupId};
-use super::delivery::{ClueSearch, annotations_with, ascii_names, retry_after};
+use super::delivery::{CLUES_DELAY_MAX, ClueSearch, annotations_with, ascii_names, retry_after};
+use super::links::GraphedAlert;
 use super::resends::{Resends, Version};
 use super::states::Snapshot;
 use super::{Ruler, timestamp};
@@ -31,8 +32,6 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// Bounds of the time between two scans for groups to send.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// Clues that take longer follow in another request, usually within Alertmanager's `group_wait`.
-const CLUES_DELAY_MAX: Duration = Duration::from_secs(2);
 /// A firing alert expires after this many resend intervals, as in Prometheus.
 const VALIDITY_INTERVALS: i64 = 4;
 /// Keeps equal alerts of different tenants apart. The default tenant has no such label.
@@ -295,12 +294,18 @@ impl Ruler {
         let expiry_ms = self.now_ms() + VALIDITY_INTERVALS * self.config.resend_interval.as_millis() as i64;
         let links = self.links(tenant, "");
         let evidence = search.map(|search| search.evidence(&links)).unwrap_or_default();
+        let graphed = GraphedAlert {
+            labels,
+            annotations: &alert.annotations,
+            started_at_ms: alert.fired_at_ms.unwrap_or(alert.active_at_ms),
+            ended_at_ms: alert.resolved_at_ms,
+        };
         Posted {
             labels: self.outgoing_labels(tenant, labels),
             annotations: annotations_with(&alert.annotations, &evidence),
-            starts_at: timestamp(alert.fired_at_ms.unwrap_or(alert.active_at_ms)),
+            starts_at: timestamp(graphed.started_at_ms),
             ends_at: timestamp(alert.resolved_at_ms.unwrap_or(expiry_ms)),
-            generator_url: links.query(rule.language, &rule.expression, &[]),
+            generator_url: links.graph(rule, &graphed, self.now_ms()),
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_rules::GroupState;
+use oteld_rules::{GroupState, RuleKind};
 use serde::{Deserialize, Serialize};
 
+use super::Ruler;
 use super::catalog::{Catalog, GroupId};
 
 /// A state that is further in the future stems from a wrong clock, and must not block evaluation.
@@ -132,6 +133,21 @@ impl StateTable {
             catalog.groups.contains_key(id) || now_ms - of.stored_at_ms < ORPHAN_RETENTION_MS
         });
         self.alert_bytes.retain(|id, _| self.snapshots.contains_key(id) || catalog.groups.contains_key(id));
+    }
+}
+
+impl Ruler {
+    /// Returns the name of each alerting rule of a tenant's users that has no state yet, as after a restart of all fronts.
+    pub(crate) fn waiting_alerts(&self, tenant: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        for (id, group) in self.catalog().of_tenant(tenant).filter(|(id, _)| !id.is_built_in()) {
+            let snapshot = self.states.borrow().get(id).unwrap_or_default();
+            let waiting = group.keyed_rules().filter(|(key, rule)| {
+                rule.kind == RuleKind::Alerting && !snapshot.state.rules.contains_key(key)
+            });
+            names.extend(waiting.map(|(_, rule)| rule.name.clone()));
+        }
+        names
     }
 }
 

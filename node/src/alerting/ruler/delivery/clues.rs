@@ -12,19 +12,18 @@ use oteld_query::promql::Labels;
 use oteld_rules::Language;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::render::{Evidence, Linked};
-use crate::alerting::ruler::links::Links;
+use crate::alerting::ruler::Ruler;
+use crate::alerting::ruler::links::{Links, encode_range};
 use crate::alerting::ruler::scheduler::{Queue, Work};
-use crate::alerting::ruler::{Ruler, timestamp};
 use crate::read::api::clues::{convert_symptom, find_clues};
 use crate::tenancy::TenantView;
 
-/// A search ends after this time, with the clues that it has.
-const CLUES_TIMEOUT: Duration = Duration::from_secs(10);
-/// A message is late by at most this much, even if its search overruns.
-pub(super) const CLUES_DELAY_MAX: Duration = Duration::from_secs(11);
+/// An alert waits at most this long for its clues, so that it reaches its receiver within 5 s of its evaluation. The search
+/// ends in time, with the clues that it has.
+pub(in crate::alerting::ruler) const CLUES_DELAY_MAX: Duration = Duration::from_secs(3);
 /// Clues are shared by the receivers and attempts of this period.
 const CLUES_VALIDITY: Duration = Duration::from_secs(60);
 /// The alerts of one name get clues for this many services or operations.
@@ -123,26 +122,28 @@ impl Ruler {
     }
 
     async fn run_search(self: Arc<Self>, tenant: String, search: Arc<ClueSearch>, fired_at_ms: i64) {
-        _ = search.found.set(self.search_clues(&tenant, &search.subject, fired_at_ms).await);
+        _ = search.found.set(self.search_clues(&tenant, &search, fired_at_ms).await);
     }
 
-    async fn search_clues(&self, tenant: &str, subject: &Subject, fired_at_ms: i64) -> FoundClues {
+    async fn search_clues(&self, tenant: &str, search: &ClueSearch, fired_at_ms: i64) -> FoundClues {
         let now_ms = self.now_ms();
         let start_ms = (fired_at_ms.min(now_ms) - LEAD_MS).max(now_ms - WINDOW_MS_MAX);
         let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
-        let started = Instant::now();
+        // The rest of the time is for a query that is slow to stop.
+        let deadline = search.started + CLUES_DELAY_MAX * 9 / 10;
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
         let queue = Queue { tenant: tenant.to_owned(), work: Work::Files };
-        let clues = match timeout(CLUES_TIMEOUT, self.scheduler.acquire(&queue)).await {
+        let clues = match timeout_at(deadline, self.scheduler.acquire(&queue)).await {
             Ok(_permit) => {
-                let time_left = CLUES_TIMEOUT.saturating_sub(started.elapsed());
+                let time_left = deadline.saturating_duration_since(Instant::now());
                 let tenant = TenantView::whole(Tenant::new(tenant));
-                let search = Box::pin(find_clues(&self.data.read, &tenant, subject, window, time_left));
-                Priority::Query.scope(search).await.unwrap_or_else(|error| failed(error.message))
+                let query =
+                    Box::pin(find_clues(&self.data.read, &tenant, &search.subject, window, time_left));
+                Priority::Query.scope(query).await.unwrap_or_else(|error| failed(error.message))
             }
             Err(_) => failed("the front is busy with the queries of rules".to_owned()),
         };
-        FoundClues { clues, range: format!("{}/{}", timestamp(start_ms), timestamp(now_ms)) }
+        FoundClues { clues, range: encode_range(start_ms, now_ms) }
     }
 }
 
@@ -174,7 +175,8 @@ fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, 
         clues.push(Linked { key: "log", title: "Log line", text: log.line, url });
     }
     if let Some(text) = warnings.into_iter().next().filter(|_| asked_service.is_some()) {
-        clues.push(Linked { key: "clues_warning", title: "Clues may be missing", text, url: None });
+        let url = links.page("services", &[("service", asked_service.unwrap_or("")), range]);
+        clues.push(Linked { key: "clues_warning", title: "Clues may be missing", text, url });
     }
     clues
 }
@@ -182,6 +184,17 @@ fn linked(FoundClues { clues, range }: FoundClues, asked_service: Option<&str>, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_searches_together_leave_two_of_five_seconds() {
+        let started = Instant::now();
+        let search =
+            || ClueSearch { started, deletions: 0, subject: Subject::default(), found: SetOnce::new() };
+        for search in [search(), search(), search()] {
+            search.wait(CLUES_DELAY_MAX).await;
+        }
+        assert_eq!(started.elapsed().as_secs(), 3);
+    }
 
     #[test]
     fn an_anomaly_is_a_cause_only_for_an_alert_of_a_service() {

@@ -8,26 +8,29 @@ use futures_util::{StreamExt, stream};
 use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
 use oteld_rules::notification::{Destination, Entry, Message, Route, Stage};
-use oteld_rules::{AlertState, Language, SLO_LABEL};
+use oteld_rules::{AlertState, Rule};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::clues::{CLUES_DELAY_MAX, latest_subjects, subject_of};
+use super::clues::{CLUES_DELAY_MAX, ClueSearch, latest_subjects, subject_of};
 use super::names::{Pairs, portable_names};
 use super::render::{Evidence, Notification, NotifiedAlert};
 use super::transport::{CONNECTIONS_MAX, DeliveryError};
-use crate::alerting::ruler::links::{Links, unless_default};
+use crate::alerting::ruler::links::{GraphedAlert, Links, unless_default};
 use crate::alerting::ruler::{Ruler, TENANT_LABEL};
 
 /// The caller of a test waits for its outcome, by default for 30 s.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
+/// The number of a recipient's messages whose clues are searched for at once.
+const PREPARED_MESSAGES_MAX: usize = 8;
+
 /// What the rules currently say about the alerts of one name.
 #[derive(Default)]
 struct Current {
-    query: Option<(Language, String)>,
-    /// The annotations of the firing alerts, and the query of the rule of each.
-    firing: BTreeMap<Labels, (Labels, (Language, String))>,
+    first_rule: Option<Arc<Rule>>,
+    /// The annotations of the firing alerts, and the rule of each.
+    firing: BTreeMap<Labels, (Labels, Arc<Rule>)>,
 }
 
 impl Ruler {
@@ -41,14 +44,17 @@ impl Ruler {
         let links = self.links(tenant, &destination.options.external_url);
         let evidence = self.evidence(tenant, message, &links).await;
         let current = self.current(tenant, &message.name);
+        let policy = self.catalog().policy(tenant);
+        let now_ms = self.now_ms();
         let alert = |Entry { key, stage, episode, .. }: &Entry| {
             let firing = current.firing.get(&episode.labels).filter(|_| episode.ended_at_ms.is_none());
-            let query = firing.map(|(_, query)| query).or(current.query.as_ref());
-            let slo = episode.labels.get(SLO_LABEL);
-            let source_url = if slo == message.name {
-                links.page("slos", &[("name", slo)])
-            } else {
-                query.and_then(|(language, text)| links.query(*language, text, &[]))
+            let annotations = firing.map_or(&episode.annotations, |(annotations, _)| annotations);
+            let rule = firing.map(|(_, rule)| rule).or(current.first_rule.as_ref());
+            let graphed = GraphedAlert {
+                labels: &episode.labels,
+                annotations,
+                started_at_ms: key.started_at_ms,
+                ended_at_ms: episode.ended_at_ms,
             };
             let fingerprint = xxh3_64_with_seed(tenant.as_bytes(), key.fingerprint);
             let clues = evidence.get(&subject_of(&episode.labels, &episode.annotations));
@@ -57,10 +63,11 @@ impl Ruler {
                 fingerprint,
                 stage: *stage,
                 labels: self.outgoing_labels(tenant, &episode.labels),
-                annotations: firing.map_or(&episode.annotations, |(annotations, _)| annotations).clone(),
+                annotations: annotations.clone(),
                 started_at_ms: key.started_at_ms,
                 ended_at_ms: episode.ended_at_ms,
-                source_url,
+                source_url: rule.and_then(|rule| links.graph(rule, &graphed, now_ms)),
+                is_silenced: episode.ended_at_ms.is_none() && policy.is_silenced(&episode.labels, now_ms),
                 is_erased: episode.is_erased,
                 evidence: clues.filter(|_| firing.is_some()).cloned().unwrap_or_default(),
             }
@@ -122,6 +129,7 @@ impl Ruler {
             started_at_ms: self.now_ms(),
             ended_at_ms: None,
             source_url: None,
+            is_silenced: false,
             is_erased: false,
             evidence: Evidence::new(),
         };
@@ -152,33 +160,44 @@ impl Ruler {
         for (id, group) in catalog.of_tenant(tenant) {
             let snapshot = self.states.borrow().get(id).unwrap_or_default();
             for (key, rule) in group.keyed_rules().filter(|(_, rule)| rule.name == name) {
-                let query = (rule.language, rule.expression.clone());
+                let rule = Arc::new(rule.clone());
                 let alerts = snapshot.state.rules.get(&key).into_iter().flat_map(|state| &state.alerts);
                 for (labels, alert) in alerts.filter(|(_, alert)| alert.state() == AlertState::Firing) {
-                    current.firing.insert(labels.clone(), (alert.annotations.clone(), query.clone()));
+                    current.firing.insert(labels.clone(), (alert.annotations.clone(), rule.clone()));
                 }
-                current.query.get_or_insert(query);
+                current.first_rule.get_or_insert(rule);
             }
         }
         current
     }
 
-    /// Returns the evidence for the alerts that began last.
+    /// Starts the searches for the due messages of a recipient. It gets one at a time, so their delays would otherwise add up.
+    pub(super) fn prepare_clues(self: &Arc<Self>, tenant: &str, messages: &[Message]) {
+        for message in messages.iter().take(PREPARED_MESSAGES_MAX) {
+            self.searches_of(tenant, message);
+        }
+    }
+
+    /// Returns the searches for the alerts that began last.
+    fn searches_of(self: &Arc<Self>, tenant: &str, message: &Message) -> Vec<(Subject, Arc<ClueSearch>)> {
+        let open = message.entries.iter().filter(|entry| entry.episode.ended_at_ms.is_none());
+        let alerts =
+            open.map(|of| (of.key.started_at_ms, subject_of(&of.episode.labels, &of.episode.annotations)));
+        let searches = latest_subjects(alerts.collect()).into_iter().map(|(subject, fired_ms)| {
+            let search = self.clue_search(tenant, &subject, fired_ms);
+            (subject, search)
+        });
+        searches.collect()
+    }
+
     async fn evidence(
         self: &Arc<Self>,
         tenant: &str,
         message: &Message,
         links: &Links,
     ) -> BTreeMap<Subject, Evidence> {
-        let open = message.entries.iter().filter(|entry| entry.episode.ended_at_ms.is_none());
-        let alerts =
-            open.map(|of| (of.key.started_at_ms, subject_of(&of.episode.labels, &of.episode.annotations)));
-        let subjects = latest_subjects(alerts.collect());
-        let searches = Vec::from_iter(
-            subjects.iter().map(|(subject, fired_ms)| self.clue_search(tenant, subject, *fired_ms)),
-        );
         let mut evidence = BTreeMap::new();
-        for (subject, search) in subjects.into_keys().zip(searches) {
+        for (subject, search) in self.searches_of(tenant, message) {
             search.wait(CLUES_DELAY_MAX).await;
             evidence.insert(subject, search.evidence(links));
         }

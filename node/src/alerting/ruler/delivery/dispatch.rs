@@ -147,6 +147,7 @@ impl Ruler {
             // The recipients of a destination take turns.
             due.sort_by_key(|due| lanes.get(&due.id).map(|lane| lane.not_before));
             for Due { id, catalog, messages } in due {
+                self.prepare_clues(&id.tenant, &messages);
                 let destination = catalog.destination(&id.tenant, &id.destination);
                 let has_connection = busy_count(&lanes, &id) < CONNECTIONS_MAX;
                 let lane = lanes.entry(id.clone()).or_insert_with(|| Lane::new(destination));
@@ -193,7 +194,7 @@ impl Ruler {
             for (group, snapshot) in &groups {
                 for (key, rule) in group.keyed_rules().filter(|(_, rule)| rule.kind == RuleKind::Alerting) {
                     let state = snapshot.as_ref().and_then(|snapshot| snapshot.state.rules.get(&key));
-                    rules.push(RuleOutcome { name: &rule.name, interval_ms: self.interval_ms(group), state });
+                    rules.push(RuleOutcome { rule, interval_ms: self.interval_ms(group), state });
                 }
             }
             let new_observer = || Observer::new(self.config.interval.as_millis() as i64);

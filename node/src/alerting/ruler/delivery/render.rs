@@ -1,7 +1,8 @@
 //! A notification, its form as Alertmanager's webhook payload, and the lines that describe it to people.
 
 use oteld_query::promql::Labels;
-use oteld_rules::notification::Stage;
+use oteld_rules::NO_DATA_ANNOTATION;
+use oteld_rules::notification::{END_ANNOTATION, Stage};
 use reqwest::Url;
 use serde_json::{Value, json};
 
@@ -15,6 +16,8 @@ const LINES_MAX: usize = 200;
 const TEXT_CHARACTERS_MAX: usize = 500;
 /// A message of limited size omits longer links.
 const LINK_BYTES_MAX: usize = 2000;
+/// The annotations that say why the end of an alert is not a recovery.
+const END_ANNOTATIONS: [&str; 2] = [END_ANNOTATION, NO_DATA_ANNOTATION];
 /// Go's zero time, which Alertmanager sends as the end of a firing alert.
 const NO_END: &str = "0001-01-01T00:00:00Z";
 
@@ -43,6 +46,8 @@ pub(super) struct NotifiedAlert {
     pub started_at_ms: i64,
     pub ended_at_ms: Option<i64>,
     pub source_url: Option<String>,
+    /// Such an alert keeps the receiver's incident open, but a message for people only counts it.
+    pub is_silenced: bool,
     /// Whether a deletion has left it only its name.
     pub is_erased: bool,
     pub evidence: Evidence,
@@ -114,11 +119,19 @@ pub(in crate::alerting::ruler) fn annotations_with(annotations: &Labels, evidenc
 }
 
 impl NotifiedAlert {
+    /// Returns why its condition may still hold after its end.
+    fn end_cause(&self) -> Option<&str> {
+        END_ANNOTATIONS.into_iter().map(|name| self.annotations.get(name)).find(|text| !text.is_empty())
+    }
+
     fn state(&self) -> String {
         let start = readable_time(self.started_at_ms);
         match (self.stage, self.ended_at_ms.map(readable_time)) {
             (_, None) => format!("Firing since {start}"),
             (Stage::Firing, Some(end)) => format!("Fired at {start}, and has ended at {end}"),
+            (Stage::Resolved, Some(end)) if self.end_cause().is_some() => {
+                format!("Ended at {end}, after firing since {start}")
+            }
             (Stage::Resolved, Some(end)) => format!("Resolved at {end}, after firing since {start}"),
         }
     }
@@ -129,8 +142,10 @@ impl NotifiedAlert {
         let mut lines = vec![state.with_link("Graph", self.source_url.as_ref())];
         let labels = self.labels.iter().filter(|(name, _)| *name != "alertname");
         let labels = Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(", ");
-        let texts = [self.annotations.get("summary"), &labels];
-        lines.extend(texts.into_iter().map(Line::quoting).filter(|line| !line.quote.is_empty()));
+        let lead = if self.ended_at_ms.is_some() { "While it fired:" } else { "" };
+        let summary = Line { lead: lead.to_owned(), ..Line::quoting(self.annotations.get("summary")) };
+        let texts = [Line::quoting(self.end_cause().unwrap_or("")), summary, Line::quoting(&labels)];
+        lines.extend(texts.into_iter().filter(|line| !line.quote.is_empty()));
         if !shown.contains(&&self.evidence) {
             shown.push(&self.evidence);
             for Linked { title, text, url, .. } in &self.evidence {
@@ -138,7 +153,8 @@ impl NotifiedAlert {
                 lines.push(line.with_link("Open", url.as_ref()));
             }
         }
-        lines.extend(self.annotations.iter().filter(|(name, _)| *name != "summary").map(Line::of_annotation));
+        let is_shown = |name: &str| name == "summary" || END_ANNOTATIONS.contains(&name);
+        lines.extend(self.annotations.iter().filter(|(name, _)| !is_shown(name)).map(Line::of_annotation));
         lines
     }
 }
@@ -157,10 +173,20 @@ impl Notification {
         self.alerts.iter().map(|alert| alert.stage).min().unwrap_or(Stage::Resolved)
     }
 
+    fn audible(&self) -> Vec<&NotifiedAlert> {
+        self.alerts.iter().filter(|alert| !alert.is_silenced).collect()
+    }
+
     /// Returns a title such as `[FIRING:2] DiskFull`.
     pub(super) fn title(&self) -> String {
-        let firing = self.alerts.iter().filter(|alert| alert.stage == Stage::Firing).count();
-        let state = if firing == 0 { "RESOLVED".to_owned() } else { format!("FIRING:{firing}") };
+        let audible = self.audible();
+        let silenced = self.alerts.len() - audible.len();
+        let mut state = match audible.iter().filter(|alert| alert.stage == Stage::Firing).count() {
+            0 if audible.iter().any(|alert| alert.end_cause().is_some()) => "ENDED".to_owned(),
+            0 if !audible.is_empty() => "RESOLVED".to_owned(),
+            firing => format!("FIRING:{firing}"),
+        };
+        state.extend((silenced > 0).then(|| format!(", SILENCED:{silenced}")));
         let tenant = self.alerts.first().and_then(|alert| alert.labels.get(TENANT_LABEL));
         one_line(&format!(
             "[{state}] {}{}",
@@ -223,7 +249,7 @@ impl Notification {
 
     /// Describes the alerts that have changed last in up to `lines_max` lines, and links to the others.
     fn paragraphs(&self, lines_max: usize) -> Vec<Paragraph> {
-        let mut alerts = Vec::from_iter(&self.alerts);
+        let mut alerts = self.audible();
         alerts.sort_by_key(|alert| std::cmp::Reverse(alert.ended_at_ms.unwrap_or(alert.started_at_ms)));
         let mut shown = Vec::new();
         let mut paragraphs = Vec::new();
@@ -241,6 +267,10 @@ impl Notification {
         let omitted = alerts.len() - paragraphs.len();
         let count = || Line { lead: format!("And {omitted} more."), ..Line::default() };
         let mut last = Vec::from_iter((omitted > 0).then(count));
+        let silenced = self.alerts.len() - alerts.len();
+        let still_firing =
+            || Line { lead: format!("Silenced, and still firing: {silenced}."), ..Line::default() };
+        last.extend((silenced > 0).then(still_firing));
         let silence_url = self.silence_url.as_ref().filter(|_| self.stage() == Stage::Firing);
         for (caption, url) in [("Alerts", self.alerts_url.as_ref()), ("Silence", silence_url)] {
             last.extend(url.map(|url| Line::default().with_link(caption, Some(url))));
@@ -308,6 +338,7 @@ pub(super) mod tests {
             started_at_ms: host * 1000,
             ended_at_ms: (host == 0).then_some(60_000),
             source_url: None,
+            is_silenced: false,
             is_erased: false,
             evidence: Vec::from_iter((host > 0).then(|| cause.clone())),
         };
@@ -345,7 +376,31 @@ pub(super) mod tests {
         assert!(text.ends_with("And 10 more.\nSilence: http://a/silence\n\n"), "{text}");
         assert_eq!(
             notification(1).plain_text(),
-            "Resolved at 1970-01-01 00:01:00 UTC, after firing since 1970-01-01 00:00:00 UTC\nIt is down\nhost=0\n\n"
+            "Resolved at 1970-01-01 00:01:00 UTC, after firing since 1970-01-01 00:00:00 UTC\nWhile it fired: It is down\nhost=0\n\n"
         );
+    }
+
+    #[test]
+    fn an_end_without_recovery_is_never_called_resolved() {
+        for name in END_ANNOTATIONS {
+            let mut notification = notification(1);
+            notification.alerts[0].annotations.set(name, "Nobody knows.");
+            assert_eq!(notification.title(), "[ENDED] Down");
+            let text = notification.plain_text();
+            assert!(text.starts_with("Ended at"), "{text}");
+            assert!(text.ends_with("UTC\nNobody knows.\nWhile it fired: It is down\nhost=0\n\n"), "{text}");
+        }
+    }
+
+    #[test]
+    fn silenced_alert_is_only_counted_but_keeps_the_incident_open() {
+        let mut notification = notification(3);
+        notification.alerts[1].is_silenced = true;
+        assert_eq!(notification.title(), "[FIRING:1, SILENCED:1] Down");
+        let text = notification.plain_text();
+        assert!(!text.contains("host=1") && text.contains("Silenced, and still firing: 1."), "{text}");
+        notification.alerts.pop();
+        assert_eq!(notification.title(), "[RESOLVED, SILENCED:1] Down");
+        assert_eq!(notification.webhook()["status"], "firing");
     }
 }
