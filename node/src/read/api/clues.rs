@@ -165,7 +165,7 @@ impl Lead {
         let name = first_line(&operation.name);
         Lead {
             service: operation.service.clone(),
-            change: format!("nothing is slower than usual; a request of {name} took {duration_ms:.0} ms"),
+            change: format!("a request of {name} took {duration_ms:.0} ms, for an unknown reason"),
             spans: None,
             trace_id: Some(trace_id),
             log: None,

@@ -344,10 +344,7 @@ async fn cause_explains_the_symptom_and_the_operation() {
         ("symptom=errors", "shop: 60 failed spans of coupon instead of 0"),
         ("symptom=latency", "pay: the self time of charge is "),
         ("operation=order", "pay: the self time of charge is "),
-        (
-            "symptom=latency&operation=report",
-            "shop: nothing is slower than usual; a request of report took 700 ms",
-        ),
+        ("symptom=latency&operation=report", "shop: a request of report took 700 ms, for an unknown reason"),
     ] {
         let cause = cause(&rows, parameters).await;
         assert!(cause.starts_with(expected), "{parameters}: {cause}");
