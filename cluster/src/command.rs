@@ -161,7 +161,15 @@ pub enum Command {
 
     /// Adds a tombstone, unless an equal one is in force. A retention rule replaces the active rule with the same query. The
     /// metadata does not interpret the query.
-    AddTombstone { deletion: Box<Deletion>, created_unix_nano: u64 },
+    AddTombstone {
+        deletion: Box<Deletion>,
+        created_unix_nano: u64,
+        /// Its entry in [`ClusterState::unsettled`](crate::state::ClusterState::unsettled), if it needs one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unsettled: Option<Vec<Range<u64>>>,
+    },
+    /// Records that no front has work in flight from before a deletion, and that its statistics are lowered (PROTOCOL, D7).
+    SettleDeletion { id: u64 },
     /// Ends a retention rule. Its tombstone remains for the rows that it has deleted.
     EndRetentionRule { id: u64 },
     /// Makes the stores ignore deletion requests, whose rows must be erased (PROTOCOL, D4).

@@ -182,7 +182,11 @@ fn deletion_commands() -> [Command; 7] {
         keep_seconds,
         ..Deletion::default()
     };
-    let add = |deletion: Deletion| Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 30 };
+    let add = |deletion: Deletion| Command::AddTombstone {
+        deletion: deletion.into(),
+        created_unix_nano: 30,
+        unsettled: None,
+    };
     let lifted = Tombstone {
         id: 1,
         created_unix_nano: 20,
@@ -223,7 +227,7 @@ fn notice_commands() -> [Command; 3] {
             change: change.into(),
             due_unix_nano,
         },
-        Command::AddTombstone { deletion: rule.into(), created_unix_nano: 30 },
+        Command::AddTombstone { deletion: rule.into(), created_unix_nano: 30, unsettled: None },
         Command::SetSampling {
             tenant: "store".into(),
             expect: Box::default(),

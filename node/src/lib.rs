@@ -8,7 +8,6 @@ pub mod telemetry;
 pub mod tenancy;
 pub mod lease;
 pub mod cluster_view;
-mod unsettled;
 pub mod readiness;
 pub mod peers;
 mod parameters;

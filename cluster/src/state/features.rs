@@ -134,7 +134,7 @@ impl ClusterState {
             Command::ChangePeriod { .. } | Command::SetSampling { tail_due_unix_nano: Some(_), .. } => {
                 Feature::RetentionNotices
             }
-            Command::AddTombstone { .. } => Feature::Tombstones,
+            Command::AddTombstone { .. } | Command::SettleDeletion { .. } => Feature::Tombstones,
             Command::CloseTailWindows { .. } => Feature::TailClosures,
             Command::SetRuleFiles { expect, .. } if !expect.is_empty() => Feature::RuleFileVersions,
             Command::SetTestMarker => Feature::TestMarker,

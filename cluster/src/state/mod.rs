@@ -23,6 +23,7 @@ mod tombstones;
 pub(crate) mod types;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{ClusterId, MetaId, NodeId, ReplicaId, Shard, Signal};
@@ -80,6 +81,9 @@ pub struct ClusterState {
     pub alerting_items: AlertingItems,
     #[serde(skip_serializing_if = "Tombstones::is_initial")]
     pub tombstones: Tombstones,
+    /// The deletions that are not settled (PROTOCOL, D7), by id. Each has the event times whose service statistics it lowers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unsettled: BTreeMap<u64, Vec<Range<u64>>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub metric_reads: MetricReads,
     /// The first value of `time_unix_nano`.
@@ -176,8 +180,11 @@ impl ClusterState {
             Command::RestoreToken { origin, id, token } => self.policies.restore_token(origin, id, *token),
             Command::RestoreHashKey { expect, key } => self.policies.restore_hash_key(expect, key),
             Command::RestoreTailSampling { tenant, until } => self.restore_tail_sampling(tenant, until),
-            Command::AddTombstone { deletion, created_unix_nano } => {
-                self.add_tombstone(*deletion, created_unix_nano)
+            Command::AddTombstone { deletion, created_unix_nano, unsettled } => {
+                self.add_tombstone(*deletion, created_unix_nano, unsettled)
+            }
+            Command::SettleDeletion { id } => {
+                Ok(self.unsettled.remove(&id).map_or(Applied::Unchanged, |_| Applied::Done))
             }
             Command::EndRetentionRule { id } => self.end_retention_rule(id),
             Command::BeginLift { ids, unix_nano } => Ok(self.begin_lift(&ids, unix_nano)),

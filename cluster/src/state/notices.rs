@@ -226,7 +226,11 @@ mod tests {
                 ..Deletion::default()
             };
             self.0
-                .dispatch(Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 0 })
+                .dispatch(Command::AddTombstone {
+                    deletion: deletion.into(),
+                    created_unix_nano: 0,
+                    unsettled: None,
+                })
                 .unwrap();
         }
 

@@ -1,6 +1,7 @@
 //! The tombstones of deletion requests and of retention rules (`docs/design/retention.md`).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use oteld_types::Window;
 use oteld_types::tombstone::{Deletion, Lift, Tombstone};
@@ -62,6 +63,7 @@ impl ClusterState {
         &mut self,
         mut deletion: Deletion,
         created_unix_nano: u64,
+        unsettled: Option<Vec<Range<u64>>>,
     ) -> Result<Applied, Rejected> {
         let same =
             self.tombstones.list.iter().find(|of| of.deletion.selects_same(&deletion) && of.lift.is_none());
@@ -84,6 +86,8 @@ impl ClusterState {
             }
             self.end_retention_rule(replaced.id)?;
         }
+        let id = self.tombstones.version.revision + 1;
+        self.unsettled.extend(unsettled.map(|times| (id, times)));
         Ok(self.push_tombstone(Tombstone { created_unix_nano, deletion, ..Tombstone::default() }))
     }
 
@@ -203,6 +207,7 @@ impl ClusterState {
         version.time_unix_nano = version.time_unix_nano.max(self.time_unix_nano);
         let mut list = std::mem::take(&mut self.tombstones.list);
         list.retain(|tombstone| !self.has_expired(&tombstone.deletion));
+        self.unsettled.retain(|id, _| list.iter().any(|of| of.id == *id));
         self.tombstones.list = list;
     }
 
@@ -217,8 +222,6 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::Range;
-
     use oteld_types::{ClusterId, Signal};
 
     use super::*;
@@ -234,7 +237,7 @@ mod tests {
             keep_seconds: keep_hours.map(|hours| hours * 3600),
             ..Deletion::default()
         };
-        Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 0 }
+        Command::AddTombstone { deletion: deletion.into(), created_unix_nano: 0, unsettled: None }
     }
 
     fn ranges_in_hours(state: &ClusterState) -> Vec<(u64, u64)> {
@@ -278,6 +281,22 @@ mod tests {
     }
 
     #[test]
+    fn deletion_is_unsettled_until_it_is_settled_or_expires() {
+        let mut state = current_cluster();
+        for hours in [1, 1, 2, 90] {
+            let Command::AddTombstone { deletion, .. } = add(0..hours * HOUR, None) else { unreachable!() };
+            let unsettled = Some(Vec::new());
+            state.dispatch(Command::AddTombstone { deletion, created_unix_nano: 0, unsettled }).unwrap();
+        }
+        assert!(state.unsettled.keys().eq(&[1, 2, 3]));
+        assert_eq!(state.dispatch(Command::SettleDeletion { id: 2 }), Ok(Applied::Done));
+        assert_eq!(state.dispatch(Command::SettleDeletion { id: 2 }), Ok(Applied::Unchanged));
+        state.settings.retention_seconds.insert(Signal::Logs, 30 * 3600);
+        state.dispatch(Command::AdvanceTime { unix_nano: 100 * HOUR }).unwrap();
+        assert!(state.unsettled.keys().eq(&[3]));
+    }
+
+    #[test]
     fn only_requests_can_be_lifted_and_then_made_again() {
         let mut state = current_cluster();
         state.dispatch(add(0..HOUR, None)).unwrap();
@@ -301,7 +320,7 @@ mod tests {
                 unreachable!()
             };
             deletion.query = "x".repeat(SELECTION_BYTES_MAX / 4);
-            let command = Command::AddTombstone { deletion, created_unix_nano: number };
+            let command = Command::AddTombstone { deletion, created_unix_nano: number, unsettled: None };
             let before = state.clone();
             if state.dispatch(command.clone()).is_err() {
                 assert!(state == before && state.tombstones.requests().count() == 4);

@@ -1,9 +1,11 @@
 //! The work of the fronts after a deletion is committed: they settle it (PROTOCOL, D7), and lift its companions.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_api::admin::deletion::DeletionStatus;
+use oteld_cluster::command::Command;
 use oteld_cluster::state::{ClusterState, Node};
 use oteld_env::{Backoff, Priority};
 use oteld_types::NodeId;
@@ -17,7 +19,6 @@ use super::copies::unlifted_companions;
 use crate::admin::verdict::ClusterReport;
 use crate::derived::statistics::StatisticsWriter;
 use crate::gatherer::AdminError;
-use crate::unsettled::Mark;
 
 /// The delays between the attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(5));
@@ -30,7 +31,7 @@ impl Deletions {
         mut states: watch::Receiver<Arc<ClusterState>>,
     ) {
         let has_work = |state: &Arc<ClusterState>| {
-            Mark::all(state).next().is_some() || unlifted_companions(&state.tombstones).next().is_some()
+            !state.unsettled.is_empty() || unlifted_companions(&state.tombstones).next().is_some()
         };
         let mut backoff = BACKOFF;
         let mut revision = 0;
@@ -52,7 +53,7 @@ impl Deletions {
         }
     }
 
-    /// Settles the marked deletions if this is the first front, even if one fails. Returns the first error.
+    /// Settles the deletions if this is the first front, even if one fails. Returns the first error.
     async fn settle_all(
         &self,
         report: &ClusterReport,
@@ -60,29 +61,28 @@ impl Deletions {
     ) -> Result<(), AdminError> {
         let mut outcome = Ok(());
         if fronts(report).next().is_some_and(|(_, first)| *first.name == *self.gatherer.own_name) {
-            for mark in Vec::from_iter(Mark::all(&report.state)) {
-                outcome = outcome.and(self.settle(report, statistics, &mark).await);
+            for tombstone in &report.state.tombstones.list {
+                if let Some(deleted) = report.state.unsettled.get(&tombstone.id)
+                    && fronts_behind(report, tombstone.id).next().is_none()
+                {
+                    outcome = outcome.and(self.settle(statistics, tombstone, deleted).await);
+                }
             }
         }
         outcome
     }
 
-    /// Lowers the statistics of a deletion and removes its mark, unless a front may still write its rows.
+    /// Lowers the statistics of a deletion at the `deleted` times, and then records that it is settled.
     async fn settle(
         &self,
-        report: &ClusterReport,
         statistics: &StatisticsWriter,
-        mark: &Mark<'_>,
+        tombstone: &Tombstone,
+        deleted: &[Range<u64>],
     ) -> Result<(), AdminError> {
-        if let Some(tombstone) = mark.tombstone(&report.state) {
-            if fronts_behind(report, tombstone.id).next().is_some() {
-                return Ok(());
-            }
-            for deleted in mark.deleted() {
-                statistics.follow_deletion(tombstone, deleted).await?;
-            }
+        for times in deleted {
+            statistics.follow_deletion(tombstone, times.clone()).await?;
         }
-        self.gatherer.commit(mark.removal()).await
+        self.gatherer.commit(Command::SettleDeletion { id: tombstone.id }).await
     }
 }
 
@@ -91,15 +91,17 @@ fn fronts(report: &ClusterReport) -> impl Iterator<Item = (NodeId, &Node)> {
 }
 
 /// Yields the fronts that may have a write in flight which does not apply a tombstone.
-pub(super) fn fronts_behind(report: &ClusterReport, id: u64) -> impl Iterator<Item = (NodeId, &Node)> {
+fn fronts_behind(report: &ClusterReport, id: u64) -> impl Iterator<Item = (NodeId, &Node)> {
     fronts(report)
         .filter(move |(node, _)| report.own.get(node).is_none_or(|own| own.oldest_tombstone_revision < id))
 }
 
-/// Adds the fronts for which a deletion waits to its status. The report has the metadata from before its responses, so
-/// the stores' responses about a settled deletion reflect all of its writes in flight.
+/// Adds the nodes for which a deletion waits to its status: the fronts until it is settled, and then the stores that still
+/// accept appends from before it.
 pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progress: &mut DeletionStatus) {
-    if Mark::of(&report.state, tombstone).is_none() {
+    if !report.state.unsettled.contains_key(&tombstone.id) {
+        let stores = report.own.values().filter(|own| own.erasure.unsettled.contains(&tombstone.id));
+        progress.pending_nodes.extend(stores.map(|own| own.name.clone()));
         return;
     }
     let mut awaited = Vec::from_iter(fronts_behind(report, tombstone.id));

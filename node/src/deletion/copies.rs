@@ -25,7 +25,6 @@ use oteld_types::{Signal, Window};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::completion::fronts_behind;
 use super::plan::Plan;
 use super::{Deletions, lift, status};
 use crate::admin::verdict::ClusterReport;
@@ -33,7 +32,6 @@ use crate::gatherer::AdminError;
 use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::TenantView;
-use crate::unsettled;
 
 /// A companion also covers this time after its creation, in which fronts may still write copies.
 const IN_FLIGHT_NANOS: u64 = 5_000_000_000;
@@ -50,37 +48,36 @@ const ERASED_TEXTS_MAX: usize = 50_000;
 const ARRIVAL_NANOS: u64 = 2 * Minute::NANOS;
 
 impl Deletions {
-    /// Returns the command that adds the tombstone of a plan. That of a request also adds its companions and its mark.
+    /// Returns the command that adds the tombstone of a plan. That of a request also adds its companions.
     pub(super) async fn command(&self, plan: &Plan) -> Result<Command, AdminError> {
         let deletion = plan.deletion();
         let state = self.gatherer.meta.state();
-        let add = |deletion: Deletion, created_unix_nano| Command::AddTombstone {
+        let add = |deletion: Deletion, created_unix_nano, unsettled| Command::AddTombstone {
             deletion: deletion.into(),
             created_unix_nano,
+            unsettled,
         };
         if !deletion.is_request() || !state.supports(Feature::Tombstones) {
-            return Ok(add(deletion.clone(), plan.now_unix_nano()));
+            return Ok(add(deletion.clone(), plan.now_unix_nano(), None));
         }
         let started = Instant::now();
         let search = CopySearch { read: &self.read, state: &state, deletion };
         let rows = search.query(DeletedRowsRequest(deletion.clone())).await.map_err(explain)?;
         let companions = search.companions(&rows).await.map_err(explain)?;
-        let created_unix_nano = plan.now_unix_nano() + started.elapsed().as_nanos() as u64;
-
-        let mut commands = vec![add(deletion.clone(), created_unix_nano)];
-        for mut companion in companions {
-            companion.time_unix_nano.end =
-                companion.time_unix_nano.end.min(created_unix_nano + IN_FLIGHT_NANOS);
-            if !companion.time_unix_nano.is_empty() {
-                commands.push(add(companion, created_unix_nano));
-            }
-        }
         let arriving = plan.now_unix_nano().saturating_sub(ARRIVAL_NANOS)..u64::MAX;
         let mut deleted = Vec::from_iter(rows.time_unix_nano);
         deleted.push(intersection(&arriving, &deletion.time_unix_nano));
         deleted.retain(|times| !times.is_empty());
-        commands.push(unsettled::mark(deletion, created_unix_nano, &deleted));
+        let created_unix_nano = plan.now_unix_nano() + started.elapsed().as_nanos() as u64;
 
+        let mut commands = vec![add(deletion.clone(), created_unix_nano, Some(deleted))];
+        for mut companion in companions {
+            companion.time_unix_nano.end =
+                companion.time_unix_nano.end.min(created_unix_nano + IN_FLIGHT_NANOS);
+            if !companion.time_unix_nano.is_empty() {
+                commands.push(add(companion, created_unix_nano, Some(Vec::new())));
+            }
+        }
         let command = Command::Each { commands };
         check_room(&state, &command)?;
         Ok(command)
@@ -92,7 +89,6 @@ impl Deletions {
         let finished = unlifted_companions(&report.state.tombstones).filter(|companion| {
             companion.deletion.time_unix_nano.end + IN_FLIGHT_NANOS <= now_unix_nano
                 && companion.created_unix_nano + IN_FLIGHT_NANOS <= now_unix_nano
-                && fronts_behind(report, companion.id).next().is_none()
                 && lift::check(report, companion.id).is_ok()
         });
         let ids = BTreeSet::from_iter(finished.map(|companion| companion.id));

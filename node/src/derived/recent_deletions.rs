@@ -13,7 +13,6 @@ use oteld_query::versions::SourceVersions;
 use oteld_types::tombstone::{DAY_NANOS, Tombstone, intersection};
 
 use super::schedule::TenantListing;
-use crate::unsettled::Mark;
 
 /// How long a deletion counts as recent. Each new owner of a window checks it again until then.
 const RECENT_NANOS: u64 = 7 * DAY_NANOS;
@@ -61,9 +60,9 @@ impl RecentDeletions {
     /// Returns the parts of a time range in which an unsettled deletion has removed rows. Only there do missing rows lower the
     /// statistics, because imported ones lack their rows too.
     pub(super) fn removed(&self, tenant: &Tenant, time_unix_nano: &Range<u64>) -> Vec<Range<u64>> {
-        let marks = self.state.tombstones.of_tenant(&tenant.0, self.signal);
-        let deleted = marks.filter_map(|of| Mark::of(&self.state, of)).flat_map(|mark| mark.deleted());
-        deleted.map(|times| intersection(&times, time_unix_nano)).filter(|times| !times.is_empty()).collect()
+        let tombstones = self.state.tombstones.of_tenant(&tenant.0, self.signal);
+        let deleted = tombstones.filter_map(|of| self.state.unsettled.get(&of.id)).flatten();
+        deleted.map(|times| intersection(times, time_unix_nano)).filter(|times| !times.is_empty()).collect()
     }
 
     pub(super) fn has_any(&self, tenant: &Tenant) -> bool {

@@ -22,6 +22,7 @@ pub fn envelope(
         from_replica: from.map(replica_bytes).unwrap_or_default(),
         to_replica: replica_bytes(to),
         shards,
+        tombstone_revision: None,
     }
 }
 

@@ -73,7 +73,9 @@ impl Appender {
             epochs.take();
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
-        let outcomes = self.store.append(&batch, &admitted).await.map_err(refusal_of)?;
+        let revision = envelope.tombstone_revision.unwrap_or(u64::MAX);
+        let outcomes =
+            self.store.append_prepared_at(revision, &batch, &admitted).await.map_err(refusal_of)?;
         drop(epochs);
 
         for (index, outcome) in admitted.into_iter().zip(outcomes) {
@@ -109,6 +111,7 @@ fn refusal_of(error: AppendError) -> Refusal {
         AppendError::ReadOnly { .. } => Reason::ReadOnly,
         AppendError::Busy { .. } => Reason::Overloaded,
         AppendError::MissingDefinitions(_) => Reason::MissingDefinitions,
+        AppendError::PrecedesDeletion(_) => Reason::NotReady,
         AppendError::Format(_) => Reason::Malformed,
         _ => Reason::Internal,
     };

@@ -12,8 +12,6 @@ use oteld_store::{Floors, Store, StoreError};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::unsettled::Mark;
-
 /// Backoff after a failure to persist the retention floors.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
@@ -41,7 +39,7 @@ pub(super) async fn raise(store: &Store, state: &ClusterState) -> Result<(), Sto
         // A store that lost data serves neither reads nor writes.
         return Ok(());
     }
-    store.expect_deleted_rows(Mark::all(state).next().is_some());
+    store.set_unsettled(state.unsettled.keys().copied().collect()).await;
     // A tombstone is forgotten once the floors have passed it, so they come first.
     let raised = store.raise_floors(floors_of(state)).await;
     let mut tombstones = Cow::Borrowed(&state.tombstones);

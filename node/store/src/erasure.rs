@@ -5,7 +5,7 @@
 //! a catch-up has received, in objects that a purged copy has replaced or that no replica references, and in the block
 //! cache. Retention rules skip these steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::engine::queue::queue_units_max;
 use crate::engine::state::{ErasureCheckpoint, State};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
@@ -42,6 +43,9 @@ pub struct ErasureStatus {
     pub revision: u64,
     /// By tombstone id. The other tombstones up to `revision` are complete.
     pub remnants: BTreeMap<u64, Remnants>,
+    /// The requests whose rows the store still accepts from fronts; see [`crate::Store::set_unsettled`].
+    #[serde(default)]
+    pub unsettled: BTreeSet<u64>,
 }
 
 /// The last flush of the erasure task: the newest request at that time, and when it began.
@@ -64,7 +68,7 @@ impl Engine {
     pub(crate) fn erasure_status(&self) -> ErasureStatus {
         let revision = self.durable_tombstones.lock().revision;
         let mut remnants = BTreeMap::<u64, Remnants>::new();
-        let (segments, tombstones) = {
+        let (segments, tombstones, unsettled) = {
             let state = self.state.lock();
             for request in state.tombstones.requests() {
                 // A sender that always lags must not keep a request pending. If a flush finds deleted rows, it is pending again.
@@ -74,7 +78,7 @@ impl Engine {
                     remnants.entry(request.id).or_default().has_copies = true;
                 }
             }
-            (state.segments.clone(), state.tombstones.clone())
+            (state.segments.clone(), state.tombstones.clone(), state.unsettled.clone())
         };
         for segment in &segments.0 {
             let mut ids = Vec::from_iter(segment.pending_tombstones(&tombstones).map(|of| of.id));
@@ -84,7 +88,18 @@ impl Engine {
                 *if segment.is_tiered() { objects } else { segments } += 1;
             }
         }
-        ErasureStatus { revision, remnants }
+        ErasureStatus { revision, remnants, unsettled }
+    }
+
+    /// Implements [`crate::Store::set_unsettled`].
+    pub(crate) async fn set_unsettled(&self, ids: BTreeSet<u64>) {
+        // An append holds room in the queue from before its check until its rows are in the memtable.
+        let is_settling = !self.state.lock().unsettled.is_subset(&ids);
+        let units = if is_settling { queue_units_max(self.options.wal_queue_bytes_max) } else { 0 };
+        let _drained = self.queue_bytes.acquire_many(units as u32).await;
+        let mut state = self.state.lock();
+        state.are_late_rows_flushed &= ids.is_empty();
+        state.unsettled = ids;
     }
 
     /// Takes the next step, if one is due. The interval between two calls is the time that peers get to read the WAL files
@@ -100,12 +115,12 @@ impl Engine {
         let is_new = newest > erased && last_flush.is_none_or(|(flushed, _)| flushed < newest);
         if is_new || has_late_rows && last_flush.is_none_or(|(_, at)| at.elapsed() >= FLUSH_INTERVAL) {
             let started = Instant::now();
-            let was_expecting = self.state.lock().expects_deleted_rows;
+            let was_settled = self.state.lock().unsettled.is_empty();
             self.flush().await?;
             {
                 let mut state = self.state.lock();
                 state.are_late_rows_flushed =
-                    has_late_rows && !is_new && !was_expecting && !state.expects_deleted_rows;
+                    has_late_rows && !is_new && was_settled && state.unsettled.is_empty();
             }
             self.wake_compaction.notify_one();
             *last_flush = Some((newest, started));

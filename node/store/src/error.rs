@@ -67,6 +67,9 @@ pub enum AppendError {
     /// Resend it with the definitions included.
     #[error("cannot append the batch: this replica lacks {} series or stream definitions", .0.len())]
     MissingDefinitions(Vec<u128>),
+    /// The batch was prepared before this deletion, which no longer waits for it.
+    #[error("cannot append the batch: its front had not applied deletion {0}")]
+    PrecedesDeletion(u64),
     #[error("cannot decode the batch: {0}")]
     Format(String),
     #[error("the store is closed")]

@@ -326,7 +326,20 @@ impl Store {
     /// # Errors
     /// See [`AppendError`]. On error, none of the new parts is acknowledged.
     pub async fn append(&self, batch: &Batch, parts: &[usize]) -> Result<Vec<AppendOutcome>, AppendError> {
-        self.engine().append(batch, parts, Origin::Client).await
+        self.append_prepared_at(u64::MAX, batch, parts).await
+    }
+
+    /// Same as [`Store::append`], for rows to which a front has applied the tombstones up to `revision`.
+    ///
+    /// # Errors
+    /// Also fails if a later deletion that is settled covers their times (PROTOCOL, D8).
+    pub async fn append_prepared_at(
+        &self,
+        revision: u64,
+        batch: &Batch,
+        parts: &[usize],
+    ) -> Result<Vec<AppendOutcome>, AppendError> {
+        self.engine().append(batch, parts, Origin::Client, revision).await
     }
 
     /// Appends request parts pulled from a peer. Unlike [`Store::append`], it never reports a conflict: a
@@ -340,7 +353,7 @@ impl Store {
         batch: &Batch,
         parts: &[usize],
     ) -> Result<Vec<AppendOutcome>, AppendError> {
-        self.engine().append(batch, parts, Origin::Peer).await
+        self.engine().append(batch, parts, Origin::Peer, u64::MAX).await
     }
 
     /// Returns the digests of the durable parts of `request` whose earliest row is in one of `windows`.
@@ -459,13 +472,10 @@ impl Store {
         self.engine().state.lock().tombstones.version.revision
     }
 
-    /// Tells the store whether writes from before a deletion may still arrive. Until a flush after that time, any row of a
-    /// memtable in the range of a deletion keeps it pending.
-    pub fn expect_deleted_rows(&self, is_expected: bool) {
-        let engine = self.engine();
-        let mut state = engine.state.lock();
-        state.expects_deleted_rows = is_expected;
-        state.are_late_rows_flushed &= !is_expected;
+    /// Tells the store from before which deletion requests writes may still arrive (PROTOCOL, D7). Until a flush after that
+    /// time, any row of a memtable in the range of a deletion keeps it pending. Call it before applying their tombstones.
+    pub async fn set_unsettled(&self, ids: BTreeSet<u64>) {
+        self.engine().set_unsettled(ids).await;
     }
 
     /// Reports where deleted rows may remain. Takes time in proportion to the number of segments.

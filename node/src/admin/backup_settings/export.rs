@@ -20,7 +20,6 @@ use oteld_types::sampling::Policy;
 use oteld_types::tombstone::Tombstones;
 
 use crate::admin::backup::{ANCESTOR_PREFIX, LAST_BACKUP_SETTING};
-use crate::unsettled;
 
 /// The prefix of the named settings that record from which clusters backups were restored.
 pub(super) const RESTORED_PREFIX: &str = "restored.";
@@ -31,7 +30,6 @@ pub(super) fn is_portable(name: &str) -> bool {
     !of_this_cluster.contains(&name)
         && !name.starts_with(RESTORED_PREFIX)
         && !name.starts_with(ANCESTOR_PREFIX)
-        && !name.starts_with(unsettled::PREFIX)
         && !Signal::ALL.map(retention_setting).contains(&name)
 }
 
@@ -66,6 +64,7 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         later_layouts: _,
         // The history of this cluster.
         created_unix_nano: _,
+        unsettled: _,
         metric_reads: _,
         time_unix_nano: _,
         floors: _,

@@ -331,8 +331,11 @@ impl Planner<'_> {
         if has_rows && deletion.is_active_rule() && state.supports(Feature::RetentionNotices) {
             deletion.due_unix_nano = self.target.due_unix_nano;
         }
-        let command =
-            Command::AddTombstone { deletion: deletion.into(), created_unix_nano: *created_unix_nano };
+        let command = Command::AddTombstone {
+            deletion: deletion.into(),
+            created_unix_nano: *created_unix_nano,
+            unsettled: None,
+        };
         Ok(Some(Change { command, value: None, objection }))
     }
 

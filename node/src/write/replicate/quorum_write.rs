@@ -188,11 +188,14 @@ impl<'a> QuorumWrite<'a> {
     /// Sends the batch to the replicas of all shards that still lack a quorum, and counts the
     /// acknowledgements. Returns early once every request has a result.
     async fn round(&mut self, with_entries: bool) -> Round {
+        // A request that is still awaited afterwards held its pin meanwhile, so it has applied this revision (PROTOCOL, D8).
+        let tombstone_revision = Some(self.replicas.view.oldest_tombstone_revision());
+        self.drop_completed();
         let mut sends: FuturesUnordered<_> = self
             .members()
             .into_values()
             .map(|member| {
-                let envelope = self.envelope(member, with_entries);
+                let envelope = Envelope { tombstone_revision, ..self.envelope(member, with_entries) };
                 let batch = self.outgoing.clone();
                 let client = self.replicas.to(member);
                 async move {

@@ -76,8 +76,8 @@ pub(crate) struct State {
     pub erasure_checkpoint: Option<ErasureCheckpoint>,
     /// Whether rows keep arriving in the time range of a deletion request, and have been flushed for it at least once.
     pub are_late_rows_flushed: bool,
-    /// See [`crate::Store::expect_deleted_rows`].
-    pub expects_deleted_rows: bool,
+    /// See [`crate::Store::set_unsettled`].
+    pub unsettled: BTreeSet<u64>,
     pub dropped: Arc<DroppedShards>,
     pub entries: BTreeMap<Shard, FenceEntry>,
     pub cursors: Arc<Cursors>,

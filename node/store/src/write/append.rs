@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use oteld_columnar::batch::{Batch, FormatError};
 use oteld_columnar::model::{AppliedBodies, RequestId, Signal, Window};
-use oteld_types::tombstone::Tombstones;
+use oteld_types::tombstone::{Tombstone, Tombstones};
 use tokio::sync::{oneshot, watch};
 
 use crate::engine::Engine;
 use crate::engine::queue::{Command, QueuedAppend, Reservation, queue_units_max};
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestKey};
+use crate::engine::state::State;
 use crate::error::{AppendError, StoreError};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::memtable::MemPart;
@@ -58,6 +59,7 @@ impl Engine {
         batch: &Batch,
         parts: &[usize],
         origin: Origin,
+        revision: u64,
     ) -> Result<Vec<AppendOutcome>, AppendError> {
         let resolved = self.definitions.lock().resolve(batch);
         let batch = &resolved.map_err(|error| match error {
@@ -80,7 +82,7 @@ impl Engine {
         let mut open: Vec<usize> = (0..parts.len()).collect();
         while !open.is_empty() {
             self.check_writable()?;
-            let round = self.reserve_round(batch, parts, &open, origin, &mut answers).await?;
+            let round = self.reserve_round(batch, parts, &open, origin, revision, &mut answers).await?;
             open.clear();
             if let Some(reply) = round.reply {
                 reply.await.map_err(|_| AppendError::Closed)??;
@@ -126,6 +128,7 @@ impl Engine {
         parts: &[usize],
         open: &[usize],
         origin: Origin,
+        revision: u64,
         answers: &mut [Option<AppendOutcome>],
     ) -> Result<Round, AppendError> {
         // Acquire queue capacity first: there must be no await between reserving and queueing.
@@ -141,6 +144,9 @@ impl Engine {
         let mut reservation = Reservation::new(self.state.clone());
         let mut accepted = Vec::new();
         let mut state = self.state.lock();
+        if let Some(id) = settled_deletion_after(revision, batch, &state) {
+            return Err(AppendError::PrecedesDeletion(id));
+        }
         let behind = self.write_stall(&state);
         for &place in open {
             let part = MemPart { batch: batch.clone(), index: parts[place] };
@@ -253,15 +259,33 @@ impl Engine {
     }
 }
 
+/// Yields the deletion requests, lifted or not, that cover times of a part.
+fn requests_covering<'a>(
+    batch: &'a Batch,
+    part: usize,
+    tombstones: &'a Tombstones,
+) -> impl Iterator<Item = &'a Tombstone> {
+    let part = &batch.parts()[part];
+    let times = part.min_time_unix_nano..part.max_time_unix_nano.saturating_add(1);
+    let covering = tombstones.covering(&part.tenant.0, batch.signal(), times);
+    covering.map(|(tombstone, _)| tombstone).filter(|of| of.deletion.is_request())
+}
+
+/// Returns the id of a settled deletion request that is newer than `revision`, and covers times of a batch.
+fn settled_deletion_after(revision: u64, batch: &Batch, state: &State) -> Option<u64> {
+    if revision >= state.tombstones.version.revision {
+        return None;
+    }
+    let requests =
+        (0..batch.parts().len()).flat_map(|part| requests_covering(batch, part, &state.tombstones));
+    requests.map(|of| of.id).find(|id| *id > revision && !state.unsettled.contains(id))
+}
+
 /// Returns whether a deletion request covers times of a part that is not among the `accepted` ones.
 fn may_have_other_deleted_rows(batch: &Batch, accepted: &[usize], tombstones: &Tombstones) -> bool {
     let accepted = BTreeSet::from_iter(accepted);
-    let mut others = batch.parts().iter().enumerate().filter(|(index, _)| !accepted.contains(index));
-    others.any(|(_, part)| {
-        let times = part.min_time_unix_nano..part.max_time_unix_nano.saturating_add(1);
-        let mut covering = tombstones.covering(&part.tenant.0, batch.signal(), times);
-        covering.any(|(tombstone, _)| tombstone.deletion.is_request() && tombstone.lift.is_none())
-    })
+    let others = (0..batch.parts().len()).filter(|part| !accepted.contains(part));
+    others.flat_map(|part| requests_covering(batch, part, tombstones)).any(|of| of.lift.is_none())
 }
 
 /// Returns the delay of an append, given the bytes in all memtables and the size of a full one.

@@ -12,7 +12,7 @@ use oteld_columnar::scan::{
     Deduplication, Flow, MatchSink, Predicate, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
 };
 use oteld_env::{Disk, Objects};
-use oteld_store::{Floors, Store};
+use oteld_store::{AppendError, Floors, Store};
 
 use crate::purging::{bucket_has, expire_tenant};
 use crate::shared_objects::Replicas;
@@ -280,7 +280,7 @@ async fn late_rows_keep_a_request_pending_only_while_deleted_ones_are_expected()
     add(&mut tombstones, "default", Signal::Logs, u64::MAX - 58, ALL_TIME);
     delete(&mut world, &store, &tombstones).await;
     for is_expected in [false, true, false] {
-        store.expect_deleted_rows(is_expected);
+        store.set_unsettled(is_expected.then_some(1).into_iter().collect()).await;
         for _ in 0..6 {
             store.erase().await.unwrap();
             store.compact().await.unwrap();
@@ -487,4 +487,56 @@ async fn erasure_purges_abandoned_uploads_and_loses_no_other_row() {
         tier(&replicas.stores[0]).await;
         assert_eq!(replicas.objects.names(), [""; 0], "seed {seed}");
     }
+}
+
+#[tokio::test]
+async fn append_from_before_a_settled_deletion_is_refused() {
+    let mut world = World::new(7400);
+    let store = world.open().await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, START..START + Window::NANOS);
+    let random = world.random.clone();
+    let append = async |revision, tenant, start| {
+        let request = Request::sample(&random, Signal::Logs, 20, start..start + Window::NANOS);
+        let batch = Request { tenant: Tenant::new(tenant), ..request }.batch();
+        store.append_prepared_at(revision, &batch, &Vec::from_iter(0..batch.parts().len())).await.map(drop)
+    };
+    store.set_unsettled([1].into()).await;
+    delete(&mut world, &store, &tombstones).await;
+    assert_eq!(append(0, "leaked", START).await, Ok(()));
+    assert_eq!(store.erasure_status().unsettled, [1].into());
+
+    store.set_unsettled([].into()).await;
+    erase(&store).await;
+    assert_eq!(append(0, "leaked", START).await, Err(AppendError::PrecedesDeletion(1)));
+    assert!(!disk_has(&world, "wal", "leaked"));
+
+    // After the lift, the rows would stay for good.
+    tombstones.version.revision += 1;
+    tombstones.list[0].lift = Some(Lift { unix_nano: 1, is_complete: true });
+    store.apply_tombstones(&tombstones).await.unwrap();
+    assert_eq!(append(0, "leaked", START).await, Err(AppendError::PrecedesDeletion(1)));
+    assert_eq!(append(2, "leaked", START).await, Ok(()));
+    assert_eq!(append(0, "other", START).await, Ok(()));
+    assert_eq!(append(0, "leaked", START + Window::NANOS).await, Ok(()));
+}
+
+#[tokio::test]
+async fn settling_waits_for_the_appends_that_were_admitted() {
+    let mut world = World::new(7401);
+    let store = world.open().await;
+    let mut tombstones = Tombstones::default();
+    add(&mut tombstones, "leaked", Signal::Logs, 1, ALL_TIME);
+    store.set_unsettled([1].into()).await;
+    delete(&mut world, &store, &tombstones).await;
+    erase(&store).await;
+
+    let request = Request::sample(&world.random, Signal::Logs, 20, START..START + Window::NANOS);
+    let batch = Request { tenant: Tenant::new("leaked"), ..request }.batch();
+    let settle = async {
+        store.set_unsettled([].into()).await;
+        store.erasure_status()
+    };
+    let (appended, status) = tokio::join!(biased; store.append_prepared_at(0, &batch, &[0]), settle);
+    assert!(appended.is_ok() && status.remnants[&1].has_copies);
 }
