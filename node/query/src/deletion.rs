@@ -9,13 +9,14 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use oteld_columnar::model::tombstone::Deletion;
-use oteld_columnar::model::{Signal, service_name};
+use oteld_columnar::model::{Series, Signal, service_name};
 use oteld_columnar::scan::{
     BatchVisitor, ColumnBatch, Deduplication, Flow, MatchSink, PointProjection, Predicate, Projection, Scan,
-    ScanBudget, ScanError, ScanRequest, ScanScope,
+    ScanBudget, ScanError, ScanRequest, ScanScope, SelectSeries,
 };
 use oteld_logql::selection::RecordSelection;
 use oteld_promql::copies::{CopySelection, Holder};
+use oteld_promql::promotion::Promotion;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::text::value_text;
 use oteld_query_foundation::{LeafContext, Limits, QueryError};
@@ -182,6 +183,23 @@ impl Preview {
         self.examples.first().filter(|_| self.examples.len() == EXAMPLES_MAX).map_or(0, |(time, _)| *time)
     }
 
+    fn add_series(
+        &mut self,
+        context: &LeafContext<'_>,
+        scope: &ScanScope,
+        select: &mut dyn SelectSeries,
+        describe: impl Fn(&Series) -> String,
+    ) -> Result<(), ScanError> {
+        context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |found| {
+            self.rows += found.rows().len() as u64;
+            let last = found.times_unix_nano[found.rows().end - 1];
+            if last >= self.examples_start() {
+                self.add_example(last, &describe(found.series));
+            }
+            ControlFlow::Continue(())
+        })
+    }
+
     fn add_records(&mut self, batch: &ColumnBatch<'_>, scope: &ScanScope) -> Result<(), ScanError> {
         let times = batch.times()?;
         let mut rows =
@@ -220,16 +238,15 @@ pub(crate) fn preview(
 ) -> Result<Preview, QueryError> {
     let scope = &context.scope(&deletion.time_unix_nano);
     let mut preview = Preview::default();
+    if let Some(copies) = CopySelection::of_deletion(deletion) {
+        let describe =
+            |series: &Series| format!("{}{}", series.metric.name, Promotion::new(&[]).series_labels(series));
+        preview.add_series(context, scope, &mut &copies, describe)?;
+        return Ok(preview);
+    }
     match selection(deletion, &accepted_limits())? {
         Selection::Series(series) => series.each_selector(&mut |select| {
-            context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |found| {
-                preview.rows += found.rows().len() as u64;
-                let last = found.times_unix_nano[found.rows().end - 1];
-                if last >= preview.examples_start() {
-                    preview.add_example(last, &series.describe(found.series));
-                }
-                ControlFlow::Continue(())
-            })
+            preview.add_series(context, scope, select, |found| series.describe(found))
         })?,
         other => scan_records(context, &other, scope, Deduplication::Rows, &mut |batch| {
             preview.add_records(batch, scope)

@@ -3,6 +3,8 @@
 mod compatible;
 mod completion;
 mod copies;
+mod copy_search;
+mod counted;
 pub(crate) mod http;
 mod lift;
 mod plan;
@@ -17,7 +19,7 @@ use oteld_cluster::command::Rejected;
 use oteld_cluster::handle::ProposeError;
 use oteld_columnar::model::Tenant;
 use oteld_query::deletion::{PreviewRequest, of_lines_with_errors};
-use oteld_query::{QueryError, QueryErrorKind};
+use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
 use oteld_types::tombstone::{Deletion, Tombstone, intersection};
 use tokio::time::{Instant, sleep};
 
@@ -100,8 +102,7 @@ impl Deletions {
         let Some(omitted) = of_lines_with_errors(deletion)? else { return Ok(()) };
         let time_unix_nano = deletion.range_at(plan.now_unix_nano().max(deletion.due_unix_nano));
         let request = PreviewRequest(Deletion { time_unix_nano, ..omitted });
-        let view = TenantView::whole(Tenant::new(&deletion.tenant));
-        match run_merged(&self.read, &view, request).await?.require_complete()?.value.rows {
+        match scan(&self.read, &deletion.tenant, request).await?.rows {
             0 => Ok(()),
             lines => Err(AdminError::Invalid(format!(
                 "nothing was deleted: the query also returns {lines} lines on which a parser, filter or template fails, and \
@@ -115,6 +116,16 @@ impl Deletions {
         let of_operators = report.state.tombstones.list.iter().filter(|of| !copies::is_companion(of));
         of_operators.map(|tombstone| status(&report, tombstone)).collect()
     }
+}
+
+/// Runs a request on a tenant. Fails unless all shards respond.
+async fn scan<R: Request<Reply: Merge>>(
+    read: &ReadState,
+    tenant: &str,
+    request: R,
+) -> Result<R::Reply, QueryError> {
+    let view = TenantView::whole(Tenant::new(tenant));
+    Ok(run_merged(read, &view, request).await?.require_complete()?.value)
 }
 
 /// Returns whether all fronts that responded have reached a revision of the tombstones.

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use oteld_api::admin::deletion::{DeleteRows, DeletionExample, DeletionPreview};
+use oteld_api::admin::deletion::{CopiesPreview, DeleteRows, DeletionExample, DeletionPreview};
 use oteld_cluster::retention::parse_retention;
 use oteld_cluster::state::{ClusterState, Feature};
-use oteld_columnar::model::Tenant;
 use oteld_query::deletion::{
     BroadSelection, FUTURE_TIMES_MAX, NewestTimesRequest, PreviewRequest, RollupDays, RollupDaysRequest,
     UnmatchedNamesRequest, check_query,
 };
+use oteld_query::promql::copies::Holder;
 use oteld_query::promql::rollup::Day;
 use oteld_query::promql::translate::TARGET_INFO;
 use oteld_query::{Merge, Request};
@@ -20,13 +20,11 @@ use oteld_types::tombstone::{DAY_NANOS, Deletion, intersection, whole_days};
 use oteld_types::{Signal, Window};
 use tokio::time::{Instant, sleep_until};
 
-use super::Deletions;
 use super::refusal::Refusal;
+use super::{Deletions, scan};
 use crate::admin::access::check_tenant;
 use crate::admin::notices::require_notices;
 use crate::gatherer::AdminError;
-use crate::read::execute::run_merged;
-use crate::tenancy::TenantView;
 
 /// 2000-01-01T00:00:00Z. A recent time in a coarser unit, or a date written as a number, is read as a time before this one.
 const PLAUSIBLE_UNIX_NANO_MIN: u64 = 946_684_800_000_000_000;
@@ -95,14 +93,45 @@ impl Deletions {
         Ok(plan)
     }
 
-    /// Counts what a plan would delete first.
+    /// Counts what a plan would delete first, and its copies.
     pub(super) async fn preview(&self, plan: &Plan) -> Result<DeletionPreview, AdminError> {
-        let Range { start, end } = plan.first_range();
-        let rows = self.scan(plan, PreviewRequest(plan.within(start..end))).await?;
-        let days = whole_days(&plan.contiguous_range());
+        let mut preview = self.count(plan.within(plan.first_range()), &plan.contiguous_range()).await?;
+        for companion in self.companions(plan).await? {
+            let kind = match Holder::of_deletion(&companion) {
+                Some(Holder::Rules) => "recorded series and alerts",
+                Some(Holder::Metadata) => "metric metadata",
+                _ => "service statistics",
+            };
+            let DeletionPreview { rows, rollup_days, examples, .. } =
+                self.count(companion.clone(), &companion.time_unix_nano).await?;
+            if rows > 0 || rollup_days > 0 {
+                let kind = kind.to_owned();
+                preview.copies.push(CopiesPreview {
+                    tenant: companion.tenant,
+                    kind,
+                    rows,
+                    rollup_days,
+                    examples,
+                });
+            }
+        }
+        Ok(preview)
+    }
+
+    /// Counts the rows in the range of a deletion, and its rollups of the days that are entirely in `contiguous`.
+    async fn count(
+        &self,
+        deletion: Deletion,
+        contiguous: &Range<u64>,
+    ) -> Result<DeletionPreview, AdminError> {
+        let Range { start, end } = deletion.time_unix_nano;
+        let tenant = &deletion.tenant;
+        let rows = scan(&self.read, tenant, PreviewRequest(deletion.clone())).await?;
+        let days = whole_days(contiguous);
         let mut rollups = RollupDays::default();
-        if plan.deletion.signal == Signal::Metrics && !days.is_empty() {
-            rollups = self.scan(plan, RollupDaysRequest(plan.within(days))).await?;
+        if deletion.signal == Signal::Metrics && !days.is_empty() {
+            let request = RollupDaysRequest(Deletion { time_unix_nano: days, ..deletion.clone() });
+            rollups = scan(&self.read, tenant, request).await?;
         }
         let example = |(time_unix_nano, text)| DeletionExample { time_unix_nano, text };
         Ok(DeletionPreview {
@@ -112,6 +141,7 @@ impl Deletions {
             rollup_days: rollups.days().len() as u64,
             rollup_series_max: rollups.series_max(),
             examples: rows.examples.into_iter().rev().map(example).collect(),
+            copies: Vec::new(),
         })
     }
 
@@ -187,8 +217,7 @@ impl Deletions {
 
     /// Runs a request on the tenant of a plan. Fails unless all shards respond.
     async fn scan<R: Request<Reply: Merge>>(&self, plan: &Plan, request: R) -> Result<R::Reply, AdminError> {
-        let tenant = Tenant::new(&plan.deletion.tenant);
-        Ok(run_merged(&self.read, &TenantView::whole(tenant), request).await?.require_complete()?.value)
+        Ok(scan(&self.read, &plan.deletion.tenant, request).await?)
     }
 }
 

@@ -216,10 +216,97 @@ async fn recorded_series_lose_only_the_deleted_text() {
     };
     until_samples(1.0).await;
     assert_eq!(users().await, json!(["ada", SECRET]));
-    front.expect_ctl(r#"delete logs {service_name="shop"}|="key-" --yes --wait"#, 0, &["erased"]);
+    let delete = r#"delete logs {service_name="shop"}|="key-""#;
+    let series = format!(r#"user:logins{{user="{SECRET}"}}"#);
+    let preview = front.expect_ctl(delete, 1, &["of recorded series and alerts of tenant default", &series]);
+    assert!(!preview.contains(r#""ada""#), "{preview}");
+    let output = front.expect_ctl(&format!("{delete} --yes --wait"), 0, &["of recorded series", "erased"]);
+    assert!(!output.contains(SECRET), "{output}");
     assert_eq!(users().await, json!(["ada"]));
     until_samples(3.0).await;
     assert_eq!(users().await, json!(["ada"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rules_of_other_tenants_lose_the_text_that_no_source_has() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
+    let time = now() - 600_000_000_000;
+    // The deleted lines also have the name of a tenant, and a user that another source has.
+    for (tenant, users) in [("shop", &[SECRET, "key-shared", "ada"][..]), ("bank", &["key-shared"])] {
+        let lines = users.iter().map(|user| (time, format!("user={user} at=bank")));
+        front.of_tenant(tenant).store(&logs("login", lines), Way::HttpProtobuf).await;
+    }
+    let logins = r#"sum by (user, __tenant_id__) (count_over_time({service_name="login"} | logfmt [1h]))"#;
+    for (tenant, sources, expr) in [
+        ("platform", json!(["shop", "bank"]), logins),
+        ("audit", json!(["platform"]), "sum by (user) (logins)"),
+        ("unrelated", json!([]), r#"label_replace(vector(1), "user", "key-Zq${1}XwVrTnMb", "", "()")"#),
+    ] {
+        let rules = json!([{ "record": "logins", "expr": expr }]);
+        let group = json!({ "name": "g", "interval": "1s", "source_tenants": sources, "rules": rules });
+        let file = dir.path().join("rules.yaml");
+        std::fs::write(&file, json!({ "groups": [group] }).to_string()).unwrap();
+        front.expect_ctl(&format!("--tenant {tenant} rules load {}", file.display()), 0, &[]);
+    }
+    let users = async |tenant| {
+        front.of_tenant(tenant).ask("/prometheus/api/v1/label/user/values", &[]).await.unwrap()["data"].take()
+    };
+    until("the rules are evaluated", async || {
+        let found = json!([users("audit").await, users("unrelated").await]);
+        if found == json!([["ada", SECRET, "key-shared"], [SECRET]]) {
+            Ok(())
+        } else {
+            Err(found.to_string().into())
+        }
+    })
+    .await;
+    let delete = r#"--tenant shop delete logs {service_name="login"}|="key-" --yes --wait"#;
+    front.expect_ctl(delete, 0, &["of tenant audit", "of tenant platform", "erased"]);
+    for tenant in ["platform", "audit"] {
+        assert_eq!(users(tenant).await, json!(["ada", "key-shared"]), "{tenant}");
+    }
+    assert_eq!(users("unrelated").await, json!([SECRET]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_lowers_no_minute_that_counts_more_than_its_spans() {
+    const MINUTE_NANOS: u64 = 60_000_000_000;
+    let dir = TempDir::new().unwrap();
+    let (_node, original) = single_node(&dir.path().join("original"), &["statistics.interval=1s"]).await;
+    let start = (now() / WINDOW_NANOS - 4) * WINDOW_NANOS;
+    // Each of four minutes has the traces `10 * minute + 1` to `10 * minute + 3`. The last is its exemplar.
+    let span = |trace: u64| spans("db", trace.into(), [(1, start + trace / 10 * MINUTE_NANOS)]);
+    for trace in (0..4).flat_map(|minute| 10 * minute + 1..=10 * minute + 3) {
+        original.store(&span(trace), Way::Grpc).await;
+    }
+    let count = "round(sum(increase(traces_spanmetrics_calls_total[12h])))";
+    until("the spans are counted", async || {
+        let found = original.prometheus_value(count).await?;
+        if found == 12.0 { Ok(()) } else { Err(found.to_string().into()) }
+    })
+    .await;
+    let files = dir.path().join("files").display().to_string();
+    original.expect_ctl(&format!("export metrics {files}"), 0, &["exported"]);
+
+    // The copy has all spans of the first and the last minute, and only some of the others.
+    let (_node, front) = single_node(&dir.path().join("copy"), &["statistics.interval=1s"]).await;
+    let import = format!("import {files}/metrics-00001.jsonl.zst --state-dir {}", dir.path().display());
+    front.expect_ctl(&import, 0, &[]);
+    for trace in [1, 2, 3, 11, 21, 22, 31, 32, 33] {
+        front.store(&span(trace), Way::Grpc).await;
+    }
+    let first = (start / 1_000_000_000).to_string();
+    let parameters = [("query", "traces_spanmetrics_latency_bucket"), ("start", &*first)];
+    let has_exemplars = async || {
+        let exemplars = text(&front, "/prometheus/api/v1/query_exemplars", &parameters).await;
+        [2, 3, 32, 33].map(|trace| exemplars.contains(&format!("{trace:032x}")))
+    };
+    assert_eq!(has_exemplars().await, [false, true, false, true]);
+    let ids = [3, 22, 33].map(|trace| format!(r#"trace:id="{trace:032x}""#)).join("||");
+    front.expect_ctl(&format!("delete traces {{{ids}}} --yes --wait"), 0, &["3 spans", "erased"]);
+    assert_eq!(front.prometheus_value(count).await, Ok(10.0));
+    assert_eq!(has_exemplars().await, [true, false, true, false]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use oteld_api::admin::deletion::{
-    CreatedDeletion, DeleteRows, DeletionPreview, DeletionStatus, LiftDeletions,
+    CopiesPreview, CreatedDeletion, DeleteRows, DeletionExample, DeletionPreview, DeletionStatus,
+    LiftDeletions,
 };
 use oteld_api::usage::shell_word;
 use oteld_client::{Client, ClientError};
@@ -284,6 +285,7 @@ async fn delete(
         if is_confirmed {
             // The output of a script must not repeat the secret that it deletes.
             shown.examples.clear();
+            shown.copies.iter_mut().for_each(|copies| copies.examples.clear());
         }
         if global.output == Output::Table {
             println!("{}", describe(&rows, shown));
@@ -314,10 +316,22 @@ fn describe(rows: &DeleteRows, preview: &DeletionPreview) -> String {
         text +=
             &format!("\n{rollup_days} days of rollups match, with up to {rollup_series_max} series a day");
     }
-    for example in &preview.examples {
-        text += &format!("\n  {} {}", time::format(example.time_unix_nano), printable(&example.text));
+    text += &describe_examples(&preview.examples);
+    for CopiesPreview { tenant, kind, rows, rollup_days, examples } in &preview.copies {
+        let rollups =
+            if *rollup_days > 0 { format!(" and {rollup_days} days of rollups") } else { String::new() };
+        text += &format!(
+            "\n{rows} points{rollups} of {kind} of tenant {tenant} repeat their text, and are deleted too"
+        );
+        text += &describe_examples(examples);
     }
     text
+}
+
+fn describe_examples(examples: &[DeletionExample]) -> String {
+    let line =
+        |of: &DeletionExample| format!("\n  {} {}", time::format(of.time_unix_nano), printable(&of.text));
+    examples.iter().map(line).collect()
 }
 
 async fn show(

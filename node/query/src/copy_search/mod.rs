@@ -9,14 +9,14 @@ mod sightings;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use oteld_analysis::admission::OVERFLOW;
 use oteld_analysis::statistics::EXTERNAL_CLIENT;
 use oteld_columnar::model::tombstone::{DAY_NANOS, Deletion, intersection};
-use oteld_columnar::model::{Metric, Resolution, Series, Signal, service_name};
+use oteld_columnar::model::{Metric, Resolution, Series, Signal, Window, service_name};
 use oteld_columnar::scan::{
     ColumnBatch, MatchSink, PointProjection, Projection, ScanError, ScanScope, SelectSeries, SeriesSamples,
 };
@@ -186,6 +186,9 @@ pub struct DeletedRowsRequest(pub Deletion);
 pub struct DeletedRows {
     /// Their event times; `None` if there is no such row.
     pub time_unix_nano: Option<Range<u64>>,
+    /// The windows that have such log records or spans.
+    #[serde(default)]
+    pub windows: BTreeSet<Window>,
     /// The services and span names of some of them. A front may be about to store the statistics of these.
     pub names: Copies,
     #[serde(skip)]
@@ -201,13 +204,16 @@ impl DeletedRows {
 impl Merge for DeletedRows {
     fn merge(&mut self, other: Self) {
         self.add_times(other.time_unix_nano);
+        self.windows.extend(other.windows);
         self.names.merge(other.names);
     }
 }
 
 impl DeletedRowVisitor for DeletedRows {
     fn visit_records(&mut self, batch: &ColumnBatch<'_>) -> Result<(), ScanError> {
-        self.add_times(batch.times()?.iter().map(|time| *time..time.saturating_add(1)).reduce(hull));
+        let times = batch.times()?;
+        self.add_times(times.iter().map(|time| *time..time.saturating_add(1)).reduce(hull));
+        self.windows.extend(times.iter().map(|time| Window::of(*time)));
         if self.named_rows >= NAMED_ROWS_MAX {
             return Ok(());
         }

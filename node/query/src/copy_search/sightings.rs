@@ -67,7 +67,8 @@ pub(crate) fn sightings(
     let mut memory = context.budget.reservation();
     memory.add(FINDER_BYTES * request.texts.iter().map(String::len).sum::<usize>())?;
     let finder = &TextFinder::new(&request.texts)?;
-    let mut search = Search { request, finder, seen: Hits::new() };
+    let is_own_tenant = *request.deletion.tenant == *context.tenant.0;
+    let mut search = Search { request, is_own_tenant, finder, seen: Hits::new() };
     match &request.among {
         Among::Deleted => visit_deleted_rows(context, &request.deletion, &mut search)?,
         Among::Remaining { signal: Signal::Metrics, time_unix_nano } => {
@@ -82,6 +83,8 @@ pub(crate) fn sightings(
 
 struct Search<'a> {
     request: &'a SightingsRequest,
+    /// Whether the scanned tenant is that of the deletion, which leaves all rows of the others.
+    is_own_tenant: bool,
     finder: &'a TextFinder,
     seen: Hits,
 }
@@ -135,8 +138,8 @@ impl<'a> Search<'a> {
     /// Adds the texts of those `rows` that the deletion leaves.
     fn add_remaining(&mut self, rows: &Rows, hits: Vec<Hits>) -> Result<(), ScanError> {
         let deletion = &self.request.deletion;
-        let ranges =
-            Vec::from_iter((deletion.signal == rows.signal()).then(|| (deletion, deletion.extent())));
+        let applies = self.is_own_tenant && deletion.signal == rows.signal();
+        let ranges = Vec::from_iter(applies.then(|| (deletion, deletion.extent())));
         let is_deleted = select_rows(&ranges, rows).map_err(|error| ScanError::Corrupt {
             what: "the rows to delete".to_owned(),
             reason: error.message,

@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 
 use oteld_columnar::model::tombstone::Deletion;
 use oteld_columnar::model::{Metric, Resolution, Series, Tenant, Window};
-use oteld_columnar::scan::{PointProjection, ScanScope, SeriesListing};
+use oteld_columnar::scan::{PointProjection, ScanScope, SelectSeries, SeriesListing};
+use oteld_promql::copies::CopySelection;
 use oteld_promql::rollup::{Day, rollup_tenant};
 use oteld_promql::selection::SeriesSelection;
 use oteld_promql::translate::TARGET_INFO;
@@ -109,12 +110,21 @@ pub(crate) fn rollup_days(
     context: &LeafContext<'_>,
     RollupDaysRequest(deletion): &RollupDaysRequest,
 ) -> Result<RollupDays, QueryError> {
-    let selection = selection(context, deletion)?;
+    match CopySelection::of_deletion(deletion) {
+        Some(copies) => count_rollups(context, deletion, &mut &copies),
+        None => count_rollups(context, deletion, &mut selection(context, deletion)?.selector(|_| true)),
+    }
+}
+
+fn count_rollups(
+    context: &LeafContext<'_>,
+    deletion: &Deletion,
+    select: &mut dyn SelectSeries,
+) -> Result<RollupDays, QueryError> {
     let mut counts = RollupDays::default();
     for resolution in Resolution::ALL {
         let tenant = rollup_tenant(&context.tenant, resolution);
         let scope = &ScanScope { tenant, ..context.scope(&deletion.time_unix_nano) };
-        let select = &mut selection.selector(|_| true);
         context.scan.samples(scope, context.budget, PointProjection::Count, select, &mut |blocks| {
             // A day can also have superseded blocks.
             let times = &blocks.times_unix_nano[blocks.rows()];

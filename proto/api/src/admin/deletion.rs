@@ -55,6 +55,23 @@ pub struct DeletionPreview {
     pub rollup_series_max: u64,
     /// A few of the newest rows or series, newest first.
     pub examples: Vec<DeletionExample>,
+    /// The series that are deleted too, because they have a label value that only these rows had.
+    #[serde(default)]
+    pub copies: Vec<CopiesPreview>,
+}
+
+/// The series of one kind and tenant that a deletion erases together with its rows.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CopiesPreview {
+    /// Differs from the tenant of the deletion if its rules read that one.
+    pub tenant: String,
+    /// `recorded series and alerts`, `service statistics` or `metric metadata`.
+    pub kind: String,
+    /// The number of their raw points so far, and of the days with their rollups.
+    pub rows: u64,
+    pub rollup_days: u64,
+    /// A few of the newest series, newest first.
+    pub examples: Vec<DeletionExample>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

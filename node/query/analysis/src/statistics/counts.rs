@@ -44,7 +44,7 @@ impl CountsRequest {
 pub struct Counts(pub(super) BTreeMap<Minute, u64>);
 
 impl Counts {
-    pub(super) fn get(&self, minute: Minute) -> u64 {
+    pub fn get(&self, minute: Minute) -> u64 {
         self.0.get(&minute).copied().unwrap_or(0)
     }
 

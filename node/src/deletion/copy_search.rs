@@ -1,0 +1,215 @@
+//! Finds the companions of a deletion before it is committed (`docs/design/derived-data.md`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use oteld_cluster::state::ClusterState;
+use oteld_query::analysis::statistics::Minute;
+use oteld_query::analysis::statistics::zeros::IDLE_NANOS;
+use oteld_query::copy_search::{
+    Among, Copies, CopiesRequest, DeletedRows, DeletedRowsRequest, SightingsRequest, surrounding_days,
+};
+use oteld_query::promql::copies::{CopySelection, Holder, hash_text};
+use oteld_query::{QueryError, QueryErrorKind};
+use oteld_rules::Group;
+use oteld_types::tombstone::{Deletion, intersection};
+use oteld_types::{Signal, Window};
+
+use super::scan;
+use crate::read::leaf_client::ReadState;
+
+/// A point of the statistics is at most this long after its rows, if it is the last zero of an idle counter.
+const STATISTICS_DELAY_NANOS: u64 = IDLE_NANOS + 2 * Minute::NANOS;
+/// A row up to this long before a copy can be its source.
+const SOURCE_AGE_NANOS_MAX: u64 = Window::NANOS;
+/// The total length of the texts in one search, in bytes.
+const SEARCH_BYTES: usize = 128 << 10;
+/// The most texts of one companion. Their hashes take a fifth of the room for the queries of all tombstones.
+const ERASED_TEXTS_MAX: usize = 50_000;
+
+/// The series of one holder in one tenant.
+struct Place<'a> {
+    holder: Holder,
+    tenant: &'a str,
+    /// The tenants whose rows they can repeat, including their own.
+    sources: BTreeSet<&'a str>,
+}
+
+/// The rule groups of each tenant.
+struct Rules<'a>(BTreeMap<&'a str, Vec<Group>>);
+
+impl<'a> Rules<'a> {
+    fn decode(state: &'a ClusterState) -> Self {
+        let mut groups = BTreeMap::<&str, Vec<Group>>::new();
+        for ((tenant, _), content) in &state.rule_files {
+            groups.entry(tenant).or_default().extend(oteld_rules::decode(content).unwrap_or_default());
+        }
+        Rules(groups)
+    }
+
+    fn groups(&self, tenant: &str) -> &[Group] {
+        self.0.get(tenant).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns a tenant and those that its rules read, directly or through the results of other rules.
+    fn sources<'b>(&'b self, tenant: &'b str) -> BTreeSet<&'b str> {
+        let mut sources = BTreeSet::new();
+        let mut pending = vec![tenant];
+        while let Some(tenant) = pending.pop() {
+            if sources.insert(tenant) {
+                pending
+                    .extend(self.groups(tenant).iter().flat_map(|of| &of.source_tenants).map(String::as_str));
+            }
+        }
+        sources
+    }
+
+    /// Removes the label values that results can have without any row: those that a rule spells out, and the names of the
+    /// tenants that it reads.
+    fn remove_own_text(&self, place: &Place<'_>, copies: &mut Copies) {
+        for group in place.sources.iter().flat_map(|tenant| self.groups(tenant)) {
+            for rule in &group.rules {
+                let strings = rule.expression.split(['"', '\'', '`']).skip(1).step_by(2);
+                for text in
+                    strings.chain(rule.labels.values().chain(&group.source_tenants).map(String::as_str))
+                {
+                    copies.0.remove(text);
+                }
+            }
+        }
+    }
+}
+
+/// The search for the copies of one deletion, before it is committed.
+pub(super) struct CopySearch<'a> {
+    pub read: &'a ReadState,
+    pub state: &'a ClusterState,
+    pub deletion: &'a Deletion,
+}
+
+impl CopySearch<'_> {
+    pub(super) async fn deleted_rows(&self) -> Result<DeletedRows, QueryError> {
+        scan(self.read, &self.deletion.tenant, DeletedRowsRequest(self.deletion.clone())).await
+    }
+
+    /// Returns the companions. Their time ranges can end in the future.
+    pub(super) async fn companions(&self, rows: &DeletedRows) -> Result<Vec<Deletion>, QueryError> {
+        let rules = Rules::decode(self.state);
+        let mut companions = Vec::new();
+        for place in self.places(&rules) {
+            companions.extend(self.companion(&place, &rules, rows).await?);
+        }
+        Ok(companions)
+    }
+
+    /// Returns the places that can have copies of the deleted rows.
+    fn places<'a>(&'a self, rules: &'a Rules<'_>) -> Vec<Place<'a>> {
+        let owner = self.deletion.tenant.as_str();
+        let holders = Holder::of_source(self.deletion.signal).filter(|holder| *holder != Holder::Rules);
+        let own = holders.map(|holder| Place { holder, tenant: owner, sources: [owner].into() });
+        // The owner's results outlive its rules.
+        let tenants = BTreeSet::from_iter(rules.0.keys().copied().chain([owner]));
+        let results = tenants.into_iter().map(|tenant| Place {
+            holder: Holder::Rules,
+            tenant,
+            sources: rules.sources(tenant),
+        });
+        own.chain(results.filter(|place| place.sources.contains(owner))).collect()
+    }
+
+    async fn companion(
+        &self,
+        place: &Place<'_>,
+        rules: &Rules<'_>,
+        rows: &DeletedRows,
+    ) -> Result<Option<Deletion>, QueryError> {
+        let holder = place.holder;
+        let Some(bounds) = self.times_of_copies(holder, rows) else { return Ok(None) };
+        let request = CopiesRequest { holder, time_unix_nano: bounds.clone() };
+        let mut copies = scan(self.read, place.tenant, request).await?;
+        match holder {
+            Holder::SpanStatistics => {
+                for (name, time) in rows.names.0.iter().filter(|(_, time)| time.end > bounds.start) {
+                    copies.add(name, time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS));
+                }
+            }
+            Holder::Rules => rules.remove_own_text(place, &mut copies),
+            Holder::LogStatistics | Holder::Metadata => {}
+        }
+
+        let mut erased = self.take_seen(&self.deletion.tenant, holder, &mut copies, Among::Deleted).await?;
+        for &signal in holder.sources() {
+            let Some(time) = erased.time_unix_nano() else { break };
+            // The time of metadata is that of its arrival.
+            let time_unix_nano = if holder == Holder::Metadata {
+                0..u64::MAX
+            } else {
+                time.start.saturating_sub(SOURCE_AGE_NANOS_MAX)..time.end.saturating_add(Minute::NANOS)
+            };
+            for tenant in &place.sources {
+                let among = Among::Remaining { signal, time_unix_nano: time_unix_nano.clone() };
+                self.take_seen(tenant, holder, &mut erased, among).await?;
+            }
+        }
+        let Some(time) = erased.time_unix_nano() else { return Ok(None) };
+        if erased.0.len() > ERASED_TEXTS_MAX {
+            let message =
+                format!("the rows have over {ERASED_TEXTS_MAX} names that statistics or rules repeat");
+            return Err(QueryError::new(QueryErrorKind::Limit, message));
+        }
+        let selection =
+            CopySelection { holder, hashes: erased.0.keys().map(|text| hash_text(text)).collect() };
+        // Further points may follow the last one.
+        let time = time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS);
+        Ok(Some(Deletion {
+            tenant: place.tenant.to_owned(),
+            signal: Signal::Metrics,
+            query: selection.to_query(),
+            time_unix_nano: intersection(&surrounding_days(time), &bounds),
+            ..Deletion::default()
+        }))
+    }
+
+    /// Returns the times at which a holder can have copies of the deleted rows; `None` if there are none.
+    fn times_of_copies(&self, holder: Holder, rows: &DeletedRows) -> Option<Range<u64>> {
+        let Range { start, end } = rows.time_unix_nano.clone()?;
+        let times = match holder {
+            Holder::SpanStatistics | Holder::LogStatistics => {
+                start..end.saturating_add(STATISTICS_DELAY_NANOS)
+            }
+            Holder::Rules => start..u64::MAX,
+            Holder::Metadata => return Some(0..u64::MAX),
+        };
+        // Before the floor, nothing shows whether other rows had the same text.
+        let floor = self.state.storage_floor(&self.deletion.tenant, self.deletion.signal);
+        let start = if floor == 0 || self.deletion.signal == Signal::Metrics { floor } else { floor + 1 };
+        Some(intersection(&surrounding_days(times), &(start..u64::MAX))).filter(|times| !times.is_empty())
+    }
+
+    /// Removes and returns the texts of `copies` that some rows of a tenant have.
+    async fn take_seen(
+        &self,
+        tenant: &str,
+        holder: Holder,
+        copies: &mut Copies,
+        among: Among,
+    ) -> Result<Copies, QueryError> {
+        let mut batches = BTreeMap::<usize, Vec<String>>::new();
+        let mut bytes = 0;
+        for text in copies.0.keys() {
+            bytes += text.len();
+            batches.entry(bytes / SEARCH_BYTES).or_default().push(text.clone());
+        }
+        let mut seen = Copies::default();
+        for texts in batches.into_values() {
+            let deletion = self.deletion.clone();
+            let request = SightingsRequest { deletion, holder, texts: texts.clone(), among: among.clone() };
+            for text in
+                scan(self.read, tenant, request).await?.0.into_iter().filter_map(|index| texts.get(index))
+            {
+                seen.0.extend(copies.0.remove_entry(text));
+            }
+        }
+        Ok(seen)
+    }
+}
