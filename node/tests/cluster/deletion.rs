@@ -192,6 +192,23 @@ async fn deletion_is_not_erased_while_a_front_may_write_its_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erased_record_without_a_timestamp_is_rejected_when_it_is_resent() {
+    let cluster = Cluster::start().await;
+    let before = now();
+    let export = logs("shop", [(0, format!("login with {SECRET}"))]);
+    let send = async |front: &Front, key: &str| {
+        let request = front.http.post(format!("{}/v1/logs", front.otlp_http)).header("idempotency-key", key);
+        let request = request.header("content-type", "application/x-protobuf").body(export.to_bytes());
+        assert_eq!(crate::send::post(request).await.status(), 200);
+        front.lines("shop", before..now()).await.unwrap().len()
+    };
+    assert_eq!(send(cluster.front(1), "first").await, 1);
+    cluster.front(1).expect_ctl(r#"delete logs {service_name="shop"}|="key-" --yes --wait"#, 0, &["erased"]);
+    assert_eq!(send(cluster.front(2), "first").await, 0);
+    assert_eq!(send(cluster.front(2), "second").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recorded_series_lose_only_the_deleted_text() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &[]).await;

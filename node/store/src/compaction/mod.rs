@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use oteld_columnar::model::Signal;
+use oteld_columnar::model::{Signal, Window};
 use tokio::time::Instant;
 
 use crate::engine::Engine;
@@ -68,7 +68,11 @@ impl Engine {
             segments.0.retain(|segment| {
                 !postponed.contains(&segment.meta.id) && (may_read_objects || !segment.is_tiered())
             });
-            let is_rewrite_due = |meta| dropped.is_rewrite_due(meta) || to_purge.contains(&meta.id);
+            let is_rewrite_due = |meta: &SegmentMeta| {
+                dropped.is_rewrite_due(meta)
+                    || to_purge.contains(&meta.id)
+                    || meta.info.rows == 0 && meta.tiered.is_none() && !self.dates_retries(meta)
+            };
             let gone = || segments.0.iter().find(|segment| is_rewrite_due(&segment.meta));
             let merge = self.next_merge(&segments, &unmergeable);
             let is_merge = merge.is_some();
@@ -180,7 +184,7 @@ impl Engine {
             if window.iter().any(|segment| segment.meta.may_have_duplicates) { &local } else { &incomplete };
         // A segment with no merge partner is rewritten alone to compress it.
         let is_uncompressed = |segment: &&Arc<OpenSegment>| {
-            !segment.is_tiered() && segment.meta.summary.uncompressed_bytes == 0
+            !segment.is_tiered() && segment.meta.summary.uncompressed_bytes == 0 && segment.meta.info.rows > 0
         };
         let alone = || Some(vec![window.iter().find(is_uncompressed)?.meta.id]);
         let idle = || {
@@ -224,6 +228,13 @@ impl Engine {
         window.iter().all(|segment| now.abs_diff(segment.meta.added_unix_nano) >= full_compaction_after)
     }
 
+    /// Returns whether fronts look up the request ids of a segment, to give resent records without a timestamp the time of
+    /// their first attempt (PROTOCOL, F4). Without the ids, deleted records would return with a new time.
+    fn dates_retries(&self, SegmentMeta { info, .. }: &SegmentMeta) -> bool {
+        info.signal == Signal::Logs
+            && info.window.0.abs_diff(Window::of(self.env.clock.now_unix_nanos()).0) <= 1
+    }
+
     async fn merge(
         self: &Arc<Self>,
         inputs: Vec<Arc<OpenSegment>>,
@@ -232,16 +243,22 @@ impl Engine {
         let engine = self.clone();
         let sources = inputs.clone();
         let floors = self.state.lock().floors.clone();
+        let tombstones = self.state.lock().tombstones.clone();
         let dropped = dropped.clone();
+        let may_be_empty = inputs.iter().any(|of| {
+            !of.is_tiered()
+                && self.dates_retries(&of.meta)
+                && (of.meta.info.rows == 0 || of.first_request(&tombstones).is_some())
+        });
         let write = move || {
             // Skip reading the inputs if they have no live rows.
-            if !sources.iter().any(|segment| has_rows(segment, &dropped)) {
+            if !may_be_empty && !sources.iter().any(|segment| has_rows(segment, &dropped)) {
                 return Ok(Vec::new());
             }
             let level = sources.iter().map(|segment| segment.meta.level).max().unwrap_or(0);
             let level = level + u32::from(sources.len() > 1);
             let selection = ShardSelection { shards: None, dropped: &dropped };
-            let target = Target::new(engine.new_segment_id(), level, selection);
+            let target = Target { may_be_empty, ..Target::new(engine.new_segment_id(), level, selection) };
             let mut written = PendingSegments::default();
             if let Some(segment) = merge::write(&engine, &target, &sources, &floors)? {
                 written.push(segment);

@@ -11,7 +11,7 @@ use oteld_columnar::model::{RequestId, Rows, Series, Shard, Signal, Span, SpanRo
 use oteld_columnar::scan::{
     Deduplication, Flow, MatchSink, Predicate, Scan, ScanBudget, ScanError, ScanRequest, ScanScope,
 };
-use oteld_env::{Disk, Objects};
+use oteld_env::{Clock, Disk, Objects};
 use oteld_store::{AppendError, Floors, Store};
 
 use crate::purging::{bucket_has, expire_tenant};
@@ -511,7 +511,7 @@ async fn append_from_before_a_settled_deletion_is_refused() {
     assert_eq!(append(0, "leaked", START).await, Err(AppendError::PrecedesDeletion(1)));
     assert!(!disk_has(&world, "wal", "leaked"));
 
-    // After the lift, the rows would stay for good.
+    // After the lift, the rows would stay permanently.
     tombstones.version.revision += 1;
     tombstones.list[0].lift = Some(Lift { unix_nano: 1, is_complete: true });
     store.apply_tombstones(&tombstones).await.unwrap();
@@ -539,4 +539,32 @@ async fn settling_waits_for_the_appends_that_were_admitted() {
     };
     let (appended, status) = tokio::join!(biased; store.append_prepared_at(0, &batch, &[0]), settle);
     assert!(appended.is_ok() && status.remnants[&1].has_copies);
+}
+
+#[tokio::test]
+async fn recent_log_requests_stay_known_after_all_rows_are_erased() {
+    let mut world = World::new(7402);
+    let mut store = world.open().await;
+    let now = Clock::real().now_unix_nanos();
+    let requests = [now, now, now - 3 * Window::NANOS].map(|time| {
+        let request = Request::sample(&world.random, Signal::Logs, 20, time..time + 1);
+        (Window::of(time), Request { tenant: Tenant::new("leaked"), ..request })
+    });
+    let mut tombstones = Tombstones::default();
+    for (_, request) in &requests {
+        world.append(&store, request).await;
+        add(&mut tombstones, "leaked", Signal::Logs, 1, 0..now + 1);
+        delete(&mut world, &store, &tombstones).await;
+        erase(&store).await;
+    }
+    drop(store);
+    world.disk.crash();
+    store = world.open().await;
+    erase(&store).await;
+    assert!(!disk_has(&world, "segments", "leaked"));
+    world.check(&store.pin());
+    for ((window, request), is_known) in requests.iter().zip([true, true, false]) {
+        let digests = store.request_digests(Signal::Logs, [*window], request.id).await.unwrap();
+        assert_eq!(digests.contains(&request.digest()), is_known);
+    }
 }
