@@ -39,6 +39,8 @@ pub enum Feature {
     /// Enables new tombstones. The previous release cannot evaluate every query, selects other rows with some, and cannot find
     /// or erase copied text.
     Tombstones,
+    /// Enables the point of a rollup checkpoint that a restore writes. The previous release would take it for that of a window.
+    ResentRollups,
     /// Enables the closing of windows before their tail sampling, which pauses until then.
     TailClosures,
     /// Enables LogQL's `any()` in the translations of searches.
@@ -67,6 +69,7 @@ impl Feature {
             Feature::RetentionNotices
             | Feature::StatisticsRevisions
             | Feature::Tombstones
+            | Feature::ResentRollups
             | Feature::TailClosures
             | Feature::LogArrayElements
             | Feature::ContentIdentity

@@ -133,6 +133,7 @@ async fn install(store: &Store, segment: &Segment, data: &[u8]) -> Result<(), Bo
         is_lost: false,
         may_have_duplicates: false,
         may_have_deleted_rows: false,
+        deduplicated_unix_nano: 0,
     };
     let source = Source { replica: store.replica(), held: store.published(), shards: BTreeMap::new() };
     store.install_received(vec![offer], &shards, &store.dropped_before(&shards), source).await?;

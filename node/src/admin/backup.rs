@@ -281,6 +281,7 @@ fn file_of(segment: &SnapshotSegment, shards: &BTreeSet<Shard>) -> Option<Segmen
         object: Some(segment.object.clone()).filter(|name| !name.is_empty()),
         id_digest: segment.id_digest.map(|digest| format!("{digest:016x}")),
         may_have_deleted_rows: segment.may_have_deleted_rows,
+        deduplicated_unix_nano: Some(segment.deduplicated_unix_nano).filter(|time| *time > 0),
     })
 }
 

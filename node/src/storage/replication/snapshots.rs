@@ -377,6 +377,7 @@ fn offer_to_wire(offer: &SegmentOffer) -> SnapshotSegment {
         lost: offer.is_lost,
         may_have_duplicates: offer.may_have_duplicates,
         may_have_deleted_rows: offer.may_have_deleted_rows,
+        deduplicated_unix_nano: offer.deduplicated_unix_nano,
         id_digest: None,
     }
 }
@@ -402,6 +403,7 @@ pub fn offer_from_wire(offer: &SnapshotSegment) -> Option<SegmentOffer> {
         is_lost: offer.lost,
         may_have_duplicates: offer.may_have_duplicates,
         may_have_deleted_rows: offer.may_have_deleted_rows,
+        deduplicated_unix_nano: offer.deduplicated_unix_nano,
     })
 }
 

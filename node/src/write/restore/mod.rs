@@ -5,6 +5,7 @@
 //! are (`docs/design/cluster.md`). Other rows go through the normal write path.
 
 mod error;
+mod resent;
 mod sampled;
 mod selection;
 mod spool;
@@ -146,7 +147,7 @@ impl Restore {
                     so_far.sampled_out += page.sampled_out;
                     so_far.unreadable += page.unreadable;
                 }
-                Ok(None) => match self.confirm_open(&unsampled, &file.segment).await {
+                Ok(None) => match self.finish(&unsampled, &file.segment, &selection).await {
                     Ok(()) => so_far.done = true,
                     Err(error) => so_far.error = Some(error.to_string()),
                 },
@@ -166,18 +167,23 @@ impl Restore {
         if info.signal != Signal::Traces {
             return BTreeSet::new();
         }
-        let groups =
-            selection.pages(segment).into_iter().map(|page| &segment.groups()[segment.pages()[page].group]);
-        let mut owners = BTreeSet::from_iter(groups.map(|group| Tenant::new(owner_of(&group.tenant.0))));
+        let mut owners =
+            BTreeSet::from_iter(selection.tenants(segment).map(|of| Tenant::new(owner_of(&of.0))));
         owners.retain(|owner| info.min_time_unix_nano >= self.ingest.floor(owner, Signal::Traces));
         owners
     }
 
-    async fn confirm_open(&self, tenants: &BTreeSet<Tenant>, segment: &Segment) -> Result<(), WriteError> {
-        for tenant in tenants {
+    /// Completes a file whose rows are written.
+    async fn finish(
+        &self,
+        unsampled: &BTreeSet<Tenant>,
+        segment: &Segment,
+        selection: &Selection,
+    ) -> Result<(), RestoreError> {
+        for tenant in unsampled {
             self.ingest.confirm_open(tenant, segment.info().min_time_unix_nano).await?;
         }
-        Ok(())
+        self.mark_resent(segment, selection).await
     }
 
     /// Decides which groups are adopted. Blocking.
@@ -294,10 +300,15 @@ impl Restore {
             sampled_out,
             ..Default::default()
         };
+        self.write(request).await.map(|()| counts)
+    }
+
+    /// Writes a request, with retries.
+    async fn write(&self, request: WriteRequest) -> Result<(), RestoreError> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.ingest.write(request.clone()).await {
-                Ok(_) => return Ok(counts),
+                Ok(_) => return Ok(()),
                 Err(WriteError::Unavailable { .. }) if Instant::now() < deadline => {
                     sleep(RETRY_BACKOFF).await
                 }

@@ -86,6 +86,11 @@ impl Selection {
         (0..segment.pages().len()).filter(is_selected).collect()
     }
 
+    /// Yields the tenant of each page that may have selected rows.
+    pub(super) fn tenants<'a>(&self, segment: &'a Segment) -> impl Iterator<Item = &'a Tenant> {
+        self.pages(segment).into_iter().map(|page| &segment.groups()[segment.pages()[page].group].tenant)
+    }
+
     /// Returns the id and the digest of the request that restores `pages`.
     ///
     /// Resending them within a run is idempotent. Another run must not count as a retry: the rows of the first may have

@@ -220,6 +220,9 @@ pub struct SegmentFile {
     /// Whether deletions may select some of its rows. An export omits them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_have_deleted_rows: bool,
+    /// When it last got points that replaced others, in Unix nanoseconds. Earlier rollups of its day are outdated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deduplicated_unix_nano: Option<u64>,
 }
 
 /// Selects the rows to restore from an uploaded segment file. An absent filter selects everything.
@@ -253,6 +256,8 @@ pub struct RestoreParameters {
     /// The [`BackupSources::known_lifts`] of the backup. The other lifted deletions still apply to its rows; if this is
     /// absent, none does.
     pub known_lifts: Option<String>,
+    /// The [`SegmentFile::deduplicated_unix_nano`].
+    pub deduplicated_unix_nano: Option<u64>,
 }
 
 impl RestoreParameters {
@@ -271,6 +276,7 @@ impl RestoreParameters {
             floor_unix_nano: source.floor(&segment.signal, None),
             tenant_floors: floors.collect(),
             known_lifts: Some(source.known_lifts.clone()),
+            deduplicated_unix_nano: segment.deduplicated_unix_nano,
             ..self.with_layout(source, segment.min_time_unix_nano)
         }
     }

@@ -38,6 +38,8 @@ pub(super) const METRIC: &str = "oteld_rollup_checkpoint";
 const BLOCKS_OFFSET_NANOS: u64 = Day::WINDOWS;
 /// The offset of the point that holds the digest of the tombstones. It is absent if the day never had any.
 const DELETIONS_OFFSET_NANOS: u64 = BLOCKS_OFFSET_NANOS + 1;
+/// The offset of the point that holds the time at which the source of a restore last deduplicated points of the day.
+const RESENT_OFFSET_NANOS: u64 = DELETIONS_OFFSET_NANOS + 1;
 
 /// Memory per entry of a [`Coverage`], in bytes.
 const ENTRY_BYTES: usize = 96;
@@ -245,7 +247,8 @@ impl Coverage {
     }
 
     fn has_resent_points(&self, resolution: Resolution, window: Window) -> bool {
-        self.deduplicated.get(&window) > self.built.get(&(resolution, Day::of(window)))
+        self.has_raw(window)
+            && self.deduplicated.get(&window) > self.built.get(&(resolution, Day::of(window)))
     }
 
     /// Returns whether the rollups of a window cover all of its raw points.
@@ -296,15 +299,12 @@ impl Coverage {
         {
             return Vec::new();
         }
-        let definition = (METRIC, "Internal state of oteld's rollups.", MetricKind::Gauge);
-        let series = own_series(&rollup_tenant(owner, resolution), SCOPE, definition, []);
+        let series = &checkpoint_series(owner, resolution);
         let row = |(offset_nanos, Revised(value)): (u64, Revised)| {
-            let time_unix_nano = day.time_unix_nano().end - Window::NANOS + offset_nanos;
-            let value = PointValue::Int(value as i64);
-            let exemplars = Vec::new();
-            let start_time_unix_nano =
-                if offset_nanos == BLOCKS_OFFSET_NANOS { started_unix_nano } else { 0 };
-            let point = Point { time_unix_nano, start_time_unix_nano, flags: 0, value, exemplars };
+            let mut point = checkpoint_point(day, offset_nanos, value);
+            if offset_nanos == BLOCKS_OFFSET_NANOS {
+                point.start_time_unix_nano = started_unix_nano;
+            }
             MetricRow { series: series.clone(), point }
         };
         let windows = day.each_window().filter_map(|window| {
@@ -320,6 +320,29 @@ impl Coverage {
             .then(|| (DELETIONS_OFFSET_NANOS, revise(&self.expected_deletions, deletions)));
         windows.chain([blocks]).chain(deletions).map(row).collect()
     }
+}
+
+fn checkpoint_series(owner: &Tenant, resolution: Resolution) -> Arc<Series> {
+    let definition = (METRIC, "Internal state of oteld's rollups.", MetricKind::Gauge);
+    own_series(&rollup_tenant(owner, resolution), SCOPE, definition, [])
+}
+
+fn checkpoint_point(day: Day, offset_nanos: u64, value: u64) -> Point {
+    let time_unix_nano = day.time_unix_nano().end - Window::NANOS + offset_nanos;
+    let value = PointValue::Int(value as i64);
+    Point { time_unix_nano, start_time_unix_nano: 0, flags: 0, value, exemplars: Vec::new() }
+}
+
+/// Returns the row of the [`rollup_tenant`] that outdates a day's rollups from before `deduplicated_unix_nano`. A restore writes
+/// it, because the segments that get its points do not know that time.
+pub fn resent_row(
+    owner: &Tenant,
+    resolution: Resolution,
+    day: Day,
+    deduplicated_unix_nano: u64,
+) -> MetricRow {
+    let point = checkpoint_point(day, RESENT_OFFSET_NANOS, deduplicated_unix_nano);
+    MetricRow { series: checkpoint_series(owner, resolution), point }
 }
 
 /// Returns the warning for days whose rollups lack samples; `None` if there are no such days.
@@ -418,6 +441,10 @@ pub fn coverage(
                     DELETIONS_OFFSET_NANOS => {
                         keep_max(&mut found.expected_deletions, (resolution, day), Revised(value as u64));
                     }
+                    RESENT_OFFSET_NANOS => {
+                        day.each_window()
+                            .for_each(|window| keep_max(&mut found.deduplicated, window, value as u64));
+                    }
                     index => {
                         let window = Window(day.windows().start.0 + index);
                         keep_max(&mut found.checkpoints, (resolution, window), Revised(value as u64));
@@ -429,8 +456,13 @@ pub fn coverage(
         rows.retain(|_, blocks| *blocks > 0);
         found.blocks.extend(rows.into_iter().map(|(day, blocks)| ((resolution, day), blocks)));
     }
-    budget
-        .reserve(ENTRY_BYTES * (found.checkpoints.len() + found.expected_blocks.len() + found.built.len()))?;
+    budget.reserve(
+        ENTRY_BYTES
+            * (found.checkpoints.len()
+                + found.deduplicated.len()
+                + found.expected_blocks.len()
+                + found.built.len()),
+    )?;
 
     let digests = found.days().into_iter().map(|day| (day, deletion_digest(context, day)));
     found.deletions = digests.filter(|(_, digest)| *digest != 0).collect();

@@ -38,7 +38,7 @@ pub use block::check_block;
 pub use build::build;
 pub use build::{BuildRequest, NewBlocks};
 pub use coverage::{Coverage, CoverageRequest, DayState};
-pub use coverage::{RowCountCache, coverage};
+pub use coverage::{RowCountCache, coverage, resent_row};
 pub use history::sum_deltas;
 pub(super) use history::{Histories, History};
 pub(super) use listing::{WithoutCheckpoints, expired_scopes, parts_of_blocks};

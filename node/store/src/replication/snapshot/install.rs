@@ -212,6 +212,7 @@ impl Engine {
         let now = self.env.clock.now_unix_nanos();
         let meta = SegmentMeta {
             tiered,
+            deduplicated_unix_nano: offer.deduplicated_unix_nano,
             may_have_duplicates: offer.may_have_duplicates
                 || !self.overlapping_segments(&offer.info).is_empty(),
             ..SegmentMeta::new(id, offer.level, offer.info.clone(), now)

@@ -53,6 +53,8 @@ pub struct SegmentOffer {
     pub may_have_duplicates: bool,
     /// Whether tombstones may select some of its rows.
     pub may_have_deleted_rows: bool,
+    /// When it last got points that were then deduplicated, in Unix nanoseconds; 0 if it never did. Earlier rollups are outdated.
+    pub deduplicated_unix_nano: u64,
 }
 
 /// How much of another replica's log a store has replicated for one shard.
@@ -144,6 +146,7 @@ impl Snapshot {
             is_lost: segment.fault().is_some(),
             may_have_duplicates: segment.meta.may_have_duplicates,
             may_have_deleted_rows: !segment.is_purged(&self.tombstones),
+            deduplicated_unix_nano: segment.meta.deduplicated_unix_nano,
         })
     }
 

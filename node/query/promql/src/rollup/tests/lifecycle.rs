@@ -193,6 +193,35 @@ async fn resent_values_reach_the_rollups_whenever_they_are_merged() {
     assert!(resent_states > 0);
 }
 
+#[tokio::test]
+async fn restored_rollups_are_outdated_only_by_later_resends() {
+    let day = |value| {
+        rows(
+            MetricKind::Gauge,
+            (0..24).map(|hour| point(START_MS + hour * HOUR_MS, 0, PointValue::Int(value))),
+        )
+    };
+    let mut source = Cluster::new().await;
+    source.write(&Tenant::default(), day(1)).await;
+    source.store.store.flush().await.unwrap();
+    let before = Clock::real().now_unix_nanos() - 1;
+    let (blocks, checkpoint) = source.build_rows(FIRST_DAY, Resolution::Hour).await;
+    let after = Clock::real().now_unix_nanos() + 1;
+
+    let mut cluster = Cluster::new().await;
+    cluster.write(&Tenant::default(), day(2)).await;
+    cluster.write_rollups(Resolution::Hour, &[blocks, checkpoint].concat()).await;
+    cluster.store.store.flush().await.unwrap();
+    for (time, state) in [(before, DayState::Current), (after, DayState::Resent(after))] {
+        let mark = resent_row(&Tenant::default(), Resolution::Hour, FIRST_DAY, time);
+        cluster.write_rollups(Resolution::Hour, &[mark]).await;
+        assert_eq!(cluster.state(), state);
+    }
+    assert_eq!(cluster.total("").0, 48.0);
+    cluster.build(0).await;
+    assert_eq!((cluster.state(), cluster.total("").0), (DayState::Current, 48.0));
+}
+
 /// Returns the hourly rollups of [`Cluster::write_day`]: the first blocks, those after a late point, and the checkpoint.
 async fn rollups_with_a_late_point() -> [Vec<MetricRow>; 3] {
     let mut source = Cluster::new().await;
