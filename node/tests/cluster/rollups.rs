@@ -114,3 +114,35 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_has_the_values_that_were_resent_after_the_rollups() {
+    let mut cluster = Cluster::prepare();
+    for node in cluster.nodes_mut() {
+        node.configure("rollups: { interval: 200ms }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    let start = (now() / DAY - 7) * DAY;
+    let time = |minute: u64| start + minute * MINUTE + MINUTE / 2;
+    let points = (0..3 * 24 * 60).map(|minute| (time(minute), 1.0));
+    cluster.front(1).store(&metrics("a", "load", false, points), Way::Grpc).await;
+    assert_eq!(cluster.change("retention", json!({ "signal": "rollups-1h", "keep": "1y" })).await.0, 200);
+    cluster.until_rollups_are_built(3).await;
+
+    cluster.kill_fronts();
+    cluster.fronts.iter().for_each(|node| node.reconfigure("interval: 200ms", "interval: 30d"));
+    cluster.start_fronts();
+    cluster.all_ready().await;
+    cluster.front(1).store(&metrics("a", "load", false, [(time(2000), 41.0)]), Way::Grpc).await;
+    cluster.equal_replicas().await;
+    let dir = TempDir::new().unwrap();
+    let backup = dir.path().join("backup").display().to_string();
+    cluster.front(1).expect_ctl(&format!("backup {backup}"), 0, &[]);
+    let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
+    restored.expect_ctl(&format!("restore {backup}"), 0, &[]);
+    // A backup flushes the rows, without which the rollups are not read.
+    restored.expect_ctl(&format!("backup {backup}-2"), 0, &[]);
+    let sum = value(&restored, "sum(sum_over_time(load[3d]))", start + 3 * DAY, "auto").await;
+    assert_eq!(sum, Ok((json!("4360"), false)));
+}

@@ -22,10 +22,12 @@ impl Restore {
         selection: &Selection,
     ) -> Result<(), RestoreError> {
         let state = self.view.state();
-        let time =
-            selection.parameters.deduplicated_unix_nano.filter(|_| state.supports(Feature::ResentRollups));
-        let Some(time_unix_nano) = time else { return Ok(()) };
         let day = Day::of(segment.info().window);
+        let time_unix_nano = selection.parameters.deduplicated_unix_nano.unwrap_or(0);
+        // No rollup is built before its day has ended.
+        if time_unix_nano < day.time_unix_nano().end || !state.supports(Feature::ResentRollups) {
+            return Ok(());
+        }
         let tenants = BTreeSet::from_iter(selection.tenants(segment));
         for owner in tenants.into_iter().filter(|tenant| owner_of(&tenant.0) == &*tenant.0) {
             for resolution in Resolution::ALL {

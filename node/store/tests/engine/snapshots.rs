@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oteld_columnar::model::{Shard, Signal, Window};
+use oteld_columnar::model::{RequestId, Shard, Signal, Window};
 use oteld_env::disk::{Fault, On};
 use oteld_store::{
     InstallOrigin, OpenError, SegmentOffer, Snapshot, Source, Store, StoreError, TailError, TailInstall,
@@ -543,4 +543,22 @@ async fn lost_replica_persistently_rejects_requests_with_remedy() {
     assert!(store.append(&request.batch(), &[0]).await.is_err());
     assert!(store.flush().await.is_ok(), "nothing to flush");
     store.close().await;
+}
+
+#[tokio::test]
+async fn installed_segments_keep_the_time_of_resent_points() {
+    let mut source = world(9100);
+    let from = source.open().await;
+    let request = Request::sample(&source.random, Signal::Metrics, 20, START..START + Window::NANOS);
+    source.append(&from, &request).await;
+    source.append(&from, &Request { id: RequestId(1), ..request }).await;
+    let snapshot = from.snapshot().await.unwrap();
+    let offers = snapshot.offers().unwrap();
+    assert!(offers.len() == 1 && offers[0].deduplicated_unix_nano > 0);
+
+    let target = world(9101);
+    let to = target.open().await;
+    catch_up(&from, &to, &all()).await.unwrap();
+    let installed = to.snapshot().await.unwrap().offers().unwrap();
+    assert_eq!(installed[0].deduplicated_unix_nano, offers[0].deduplicated_unix_nano);
 }
