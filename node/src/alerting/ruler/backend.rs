@@ -71,7 +71,7 @@ pub(super) struct GroupBackend {
 impl Backend for GroupBackend {
     async fn query(&self, query: Query) -> Result<Answer, QueryError> {
         let view = &self.view(&query.source_tenants);
-        let run = async {
+        let run = |query: Query| async move {
             match query.language {
                 _ if query.text == ANOMALY_EXPRESSION => self.anomalies(view, query.time_ms).await,
                 Language::PromQl => self.promql(view, query).await,
@@ -79,7 +79,7 @@ impl Backend for GroupBackend {
                 Language::TraceQl => self.traceql(view, query).await.map(Answer::from),
             }
         };
-        match self.run(run).await {
+        match self.run_after_deletions(view, || run(query.clone())).await {
             Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
         }
@@ -167,6 +167,29 @@ impl GroupBackend {
         let permit = self.ruler.scheduler.acquire(&self.queue).await;
         let query = hold_until_work_ends(permit, self.query_priority().scope(query));
         self.busy.measure(QueryDeadline::after(self.ruler.data.read.limits.timeout_ms).wait(query)).await?
+    }
+
+    /// Runs a query, and once more if rows of its tenants were deleted meanwhile. No companion would cover the text of these
+    /// rows that only this result has.
+    pub(super) async fn run_after_deletions<T: Send, F: Future<Output = Result<T, QueryError>> + Send>(
+        &self,
+        view: &TenantView,
+        query: impl Fn() -> F + Send,
+    ) -> Result<T, QueryError> {
+        let known = self.last_deletion(view);
+        let result = self.run(query()).await?;
+        if self.last_deletion(view) <= known {
+            return Ok(result);
+        }
+        drop(result);
+        self.run(query()).await
+    }
+
+    /// Returns the id of the latest deletion request of any tenant in a view.
+    fn last_deletion(&self, view: &TenantView) -> Option<u64> {
+        let state = self.ruler.local.view.state();
+        let mut requests = state.tombstones.requests();
+        requests.rfind(|of| view.tenants().any(|tenant| *tenant.0 == *of.deletion.tenant)).map(|of| of.id)
     }
 
     pub(super) async fn store(

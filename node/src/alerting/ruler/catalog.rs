@@ -69,14 +69,14 @@ impl Catalog {
             policies: decode_policies(&metadata.alerting_items),
             ..Catalog::default()
         };
-        for tombstone in erasures_of_alerts(metadata) {
-            catalog.add_erasure(tombstone);
-        }
         for ((tenant, file), content) in &metadata.rule_files {
             let decoded = oteld_rules::decode(content).inspect_err(
                 |error| error!(%error, tenant, file, "cannot decode a rule file; load it again"),
             );
             decoded.into_iter().flatten().for_each(|group| catalog.add(tenant, file, group));
+        }
+        for tombstone in erasures_of_alerts(metadata) {
+            catalog.add_erasure(tombstone);
         }
         for tenant in BTreeSet::from_iter(metadata.rule_files.keys().map(|(tenant, _)| tenant)) {
             if let Some(group) = anomaly_group(catalog.of_tenant(tenant).map(|(_, group)| &**group)) {
@@ -118,6 +118,12 @@ impl Catalog {
         let copies = CopySelection::of_deletion(deletion).filter(|copies| copies.holder == Holder::Rules);
         let hashes = copies.into_iter().flat_map(|copies| copies.hashes);
         self.erasures.entry(deletion.tenant.clone()).or_default().add(hashes, erasure);
+        // Their annotations can quote the rows too.
+        for (reader, _) in
+            self.groups.iter().filter(|(_, group)| group.source_tenants.contains(&deletion.tenant))
+        {
+            self.erasures.entry(reader.tenant.clone()).or_default().add([], erasure);
+        }
         self.erasure_id = *id;
     }
 

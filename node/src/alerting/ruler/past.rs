@@ -22,8 +22,12 @@ impl History for GroupBackend {
     ) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
         let view = &self.view(&query.source_tenants);
         match query.language {
-            Language::PromQl => self.run(self.promql_steps(view, query, steps)).await,
-            Language::LogQl => self.run(self.logql_steps(view, query, steps)).await,
+            Language::PromQl => {
+                self.run_after_deletions(view, || self.promql_steps(view, query.clone(), steps)).await
+            }
+            Language::LogQl => {
+                self.run_after_deletions(view, || self.logql_steps(view, query.clone(), steps)).await
+            }
             // Its intervals cannot overlap.
             Language::TraceQl => Ok(None),
         }

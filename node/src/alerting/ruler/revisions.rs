@@ -91,6 +91,7 @@ impl RevisionTask {
             if self.read_changes(&group).await.is_err() {
                 continue;
             }
+            let _pin = ruler.local.view.pin_tombstones();
             let schedule = ruler.schedule(&self.id, &group);
             let revision =
                 self.reviser.revise(&group, &snapshot.state, schedule, ruler.offset_ms(&group)).await;

@@ -134,6 +134,7 @@ impl GroupTask {
             let deleted_ms = ruler.now_ms();
             let interval_ms = ruler.interval_ms(&definition.borrow());
             sleep(Duration::from_millis(2 * interval_ms as u64)).await;
+            let _pin = ruler.local.view.pin_tombstones();
             if let Some(erasures) = ruler.catalog().erasures.get(&self.id.tenant) {
                 evaluator.erase(erasures);
             }
@@ -194,6 +195,7 @@ impl GroupTask {
             let backend = GroupBackend::new(ruler.clone(), id.clone(), work, self.busy.clone());
             Evaluator::new(backend, ruler.external.clone(), ruler.config.query_offset.as_millis() as i64)
         });
+        let _pin = ruler.local.view.pin_tombstones();
         let previous = previous.unwrap_or_default();
         let incomplete = ruler.incomplete_metrics(&id.tenant);
         let mut state = previous.state.clone();
