@@ -16,6 +16,7 @@ use super::failure::Failure;
 use super::http::{PROTOBUF, receive_export, refuse, retry_after, unsupported};
 use super::metrics::Protocol;
 use super::{Export, ReceiveState};
+use crate::rejection::reject;
 
 /// Sent by vmagent and vmalert while they compress with zstd.
 const VICTORIA_METRICS_VERSION: &str = "x-victoriametrics-remote-write-version";
@@ -31,6 +32,7 @@ pub fn remote_write_router(state: ReceiveState) -> Router {
         post(
             |State(state): State<ReceiveState>, request: Request| async move { handle(&state, request).await },
         )
+        .fallback(|request: Request| reject(request, StatusCode::METHOD_NOT_ALLOWED, "remote write needs POST"))
     };
     let router = Router::new().route("/api/v1/write", route()).route("/prometheus/api/v1/write", route());
     router.with_state(state)

@@ -189,6 +189,15 @@ async fn an_unsupported_format_is_refused_with_the_supported_ones() {
 }
 
 #[tokio::test]
+async fn a_sender_with_another_method_can_finish_and_read_the_error() {
+    let server = Server::start().await;
+    let put = reqwest::Client::new().put(format!("{}/api/v1/write", server.url()));
+    let response = put.body(vec![0; 16 << 20]).send().await.unwrap();
+    assert_eq!((response.status().as_u16(), response.headers()["allow"].to_str().unwrap()), (405, "POST"));
+    assert!(response.text().await.unwrap().contains("needs POST"));
+}
+
+#[tokio::test]
 async fn every_response_confirms_the_items_that_were_written() {
     for (version, content_type) in VERSIONS.into_iter().zip(CONTENT_TYPES) {
         let server = Server::start().await;
