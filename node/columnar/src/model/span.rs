@@ -37,6 +37,13 @@ impl Span {
     /// The [status code](Span::status_code) of a failed span: OTLP's `STATUS_CODE_ERROR`.
     pub const STATUS_ERROR: u8 = 2;
 
+    /// Returns what tells the span from the others of its trace: its id, its kind, and its start in Unix milliseconds.
+    ///
+    /// No retry changes the start, but a copy from another store can have a lower precision.
+    pub fn identity(&self) -> ([u8; 8], u8, u64) {
+        (self.span_id, self.kind, self.start_time_unix_nano / 1_000_000)
+    }
+
     /// Returns the span's end time, or its start time if the end is unset or precedes the start.
     pub fn last_time_unix_nano(&self) -> u64 {
         self.end_time_unix_nano.max(self.start_time_unix_nano)

@@ -28,7 +28,7 @@ pub struct LogKey {
     pub ordinal: u32,
 }
 
-/// The deduplication key of a span.
+/// The ids and the kind of a span. With its start, they identify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanKey {
     pub trace_id: [u8; 16],

@@ -106,9 +106,8 @@ pub struct ScanRequest<'a> {
     pub candidates: Option<RowTest<'a>>,
     /// If set, the scan may omit the spans of all other traces.
     pub traces: Option<&'a HashSet<[u8; 16]>>,
-    /// If set, the visitor needs only the spans that start in the range. The scan may omit the others, and may deliver both
-    /// versions of a span that was resent with a start in another [`Window`](crate::model::Window). Its cost for each window
-    /// then does not depend on the others.
+    /// If set, the visitor needs only the spans that start in the range, and the scan may omit the others. Its cost for each
+    /// [`Window`](crate::model::Window) then does not depend on the other windows.
     pub by_start: bool,
 }
 

@@ -207,7 +207,7 @@ impl ScanMetadata for RowSet {
 /// Deduplicates spans and sorts them by (start, span id, kind).
 fn dedup_and_sort(mut spans: Vec<SpanRow>) -> Vec<SpanRow> {
     let mut seen = BTreeSet::new();
-    spans.retain(|row| seen.insert((row.span.span_id, row.span.kind)));
+    spans.retain(|row| seen.insert(row.span.identity()));
     spans.sort_by_key(|row| (row.span.start_time_unix_nano, row.span.span_id, row.span.kind));
     spans
 }

@@ -30,11 +30,11 @@ impl RecentItems {
             let keys = records.log_keys().zip(records.event_times_unix_nano());
             return keys.filter_map(|(key, time)| key.content_hash(time)).collect();
         }
-        let hash = |(index, key): (usize, SpanKey)| {
-            let seed = records.stream(index).id.0 as u64 ^ u64::from(key.kind);
+        let hash = |(index, (key, start)): (usize, (SpanKey, u64))| {
+            let seed = records.stream(index).id.0 as u64 ^ u64::from(key.kind) ^ start.rotate_left(8);
             xxh3_64_with_seed(&key.span_id, xxh3_64_with_seed(&key.trace_id, seed))
         };
-        records.span_keys().enumerate().map(hash).collect()
+        records.span_keys().zip(records.event_times_unix_nano()).enumerate().map(hash).collect()
     }
 
     /// Inserts the hashes of durable items, and returns how many were present.

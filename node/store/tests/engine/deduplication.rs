@@ -295,12 +295,21 @@ pub(crate) fn spans(random: &Random, count: usize, earlier: &[SpanRow]) -> Vec<S
                     row = other.clone();
                     row.span.start_time_unix_nano = START + random.in_range(0..2 * Window::NANOS);
                 }
+                4 => {
+                    // A copy from a store that keeps microseconds.
+                    row = other.clone();
+                    row.span.start_time_unix_nano -= row.span.start_time_unix_nano % 1000;
+                }
                 _ => {}
             }
         }
         rows.push(row);
     }
     rows
+}
+
+fn span_key(SpanRow { span, .. }: &SpanRow) -> ([u8; 16], [u8; 8], u8, u64) {
+    (span.trace_id, span.span_id, span.kind, span.start_time_unix_nano / 1_000_000)
 }
 
 #[tokio::test]
@@ -348,10 +357,7 @@ fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: boo
         });
         let mut versions: Vec<&SpanRow> = in_scope.collect();
         versions.sort_by_cached_key(|row| value_bytes(*row));
-        let winners: BTreeMap<_, _> = versions
-            .into_iter()
-            .map(|row| ((row.span.trace_id, row.span.span_id, row.span.kind), row))
-            .collect();
+        let winners: BTreeMap<_, _> = versions.into_iter().map(|row| (span_key(row), row)).collect();
         let mut expected: Vec<&SpanRow> = winners.into_values().collect();
         expected.sort_by_key(|row| (row.span.trace_id, row.span.start_time_unix_nano));
         let bytes: Vec<_> = expected.iter().copied().map(row_bytes).collect();
@@ -386,23 +392,17 @@ fn check_traces(scan: &dyn Scan, all: &[SpanRow], random: &Random, is_large: boo
     }
 }
 
-/// A scan by start must deliver the greatest version of each span, and at most the greatest one of each other window.
+/// A scan by start must deliver the greatest version of each span.
 fn check_spans_by_start(scan: &dyn Scan, scope: &ScanScope, all: &[SpanRow], budget: &ScanBudget) {
-    let key = |row: &SpanRow| (row.span.trace_id, row.span.span_id, row.span.kind);
     let mut versions = Vec::from_iter(
         all.iter().filter(|row| scope.time_unix_nano.contains(&row.span.start_time_unix_nano)),
     );
     versions.sort_by_cached_key(|row| value_bytes(*row));
-    let greatest = BTreeMap::from_iter(versions.iter().map(|row| (key(row), row_bytes(*row))));
-    let of_windows =
-        versions.iter().map(|row| ((key(row), Window::of(row.span.start_time_unix_nano)), row_bytes(*row)));
-    let allowed = BTreeSet::from_iter(BTreeMap::from_iter(of_windows).into_values());
+    let greatest = BTreeMap::from_iter(versions.iter().map(|row| (span_key(row), row_bytes(*row))));
 
     let request = ScanRequest { by_start: true, ..reads::request(Signal::Traces, scope, &Predicate::True) };
     let delivered = reads::spans(scan, &request, budget);
-    let distinct = BTreeSet::from_iter(delivered.iter().map(row_bytes));
-    assert_eq!(distinct.len(), delivered.len());
-    assert!(distinct.is_subset(&allowed) && greatest.values().all(|row| distinct.contains(row)));
+    assert!(sorted(delivered.iter().map(row_bytes)) == sorted(greatest.into_values()));
 }
 
 #[tokio::test]
@@ -504,9 +504,18 @@ async fn duplicate_spans_are_found_in_every_slice_of_a_large_shard() {
     let store = world.open().await;
     let stream = spans(&world.random, 1, &[]).remove(0).stream;
     let trace_ids = Vec::from_iter((0..TRACES).map(|_| world.random.next_u128().to_be_bytes()));
-    for (window, span_id, step) in
-        [(0, 1, 1), (0, 2, 1), (0, 3, 1), (0, 4, 1), (1, 5, 1), (2, 1, DUPLICATE_ONE_IN)]
-    {
+    for (window, span_id, step) in [
+        (0, 1, 1),
+        (0, 2, 1),
+        (0, 3, 1),
+        (0, 4, 1),
+        (1, 5, 1),
+        (2, 1, DUPLICATE_ONE_IN),
+        (0, 1, DUPLICATE_ONE_IN),
+    ] {
+        if step > 1 {
+            store.flush().await.unwrap();
+        }
         let start_time_unix_nano = START + window * Window::NANOS;
         let row = |trace_id| {
             let span = Span { trace_id, span_id: [span_id; 8], start_time_unix_nano, ..Span::default() };
@@ -531,8 +540,7 @@ async fn duplicate_spans_are_found_in_every_slice_of_a_large_shard() {
         Ok(Flow::Continue)
     });
     scanned.unwrap();
-    let duplicates = TRACES / DUPLICATE_ONE_IN;
-    assert_eq!(by_window, [4 * TRACES - duplicates, TRACES, duplicates]);
+    assert_eq!(by_window, [4 * TRACES, TRACES, TRACES / DUPLICATE_ONE_IN]);
 }
 
 /// Returns the entries that `row` contributes to `listing`.

@@ -1,6 +1,6 @@
 //! Tests of split and resent traces in scans of many windows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Span, SpanRow, Tenant, Window};
@@ -41,14 +41,14 @@ async fn append(world: &mut World, store: &Store, shard: Shard, all: &[Span]) {
     }
 }
 
-/// Asserts that a scan with little memory returns the last version of each of `sent`. Returns its segment visits.
+/// Asserts that a scan with little memory returns each of `sent` once. Returns its segment visits.
 fn check(store: &Store, predicate: &Predicate<'_>, deduplication: Deduplication, sent: &[Span]) -> u64 {
     let key = |span: &Span| ((span.trace_id, span.span_id), span.start_time_unix_nano);
     let scope = ScanScope { shards: Arc::new((0..SHARDS).map(Shard).collect()), ..scope() };
     let request = ScanRequest { deduplication, ..ScanRequest::new(Signal::Traces, &scope, predicate) };
     let budget = ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 1 << 20)));
     let found = sorted(reads::spans(&store.pin(), &request, &budget).iter().map(|row| key(&row.span)));
-    assert!(found.into_iter().eq(BTreeMap::from_iter(sorted(sent.iter().map(key)))), "{deduplication:?}");
+    assert!(found.into_iter().eq(BTreeSet::from_iter(sent.iter().map(key))), "{deduplication:?}");
     budget.profile().count(Counter::Segments)
 }
 
@@ -107,7 +107,7 @@ async fn deduplication_does_not_hold_the_pages_of_all_shards() {
     let mut resent = Vec::new();
     for shard in (0..SHARDS).map(Shard) {
         let mut new = Vec::from_iter((0..WINDOWS).map(|window| span(world.random.next_u128(), 1, window)));
-        // Each shard has a duplicate in a segment, and one in the memtable.
+        // Each shard has reused ids in a segment, and a duplicate in the memtable.
         new[1].trace_id = new[0].trace_id;
         resent.push((shard, [new[2].clone()]));
         append(&mut world, &store, shard, &new).await;

@@ -250,7 +250,7 @@ impl World {
                     }
                     Rows::Traces(rows) => {
                         let row = &rows[index];
-                        let key = (row.span.trace_id, row.span.span_id, row.span.kind);
+                        let key = (row.span.trace_id, row.span.identity());
                         greatest(&mut spans, key, *shard, row, |r| value_bytes(r));
                     }
                 }

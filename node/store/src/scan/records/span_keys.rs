@@ -19,7 +19,7 @@ use crate::segment::open::OpenSegment;
 use crate::segment::trace_id_cache::TraceWindows;
 use crate::segment::{PageInfo, StoredColumn};
 
-/// The identity of a span (`docs/design/ingest.md`): trace id, span id and kind.
+/// The trace id, span id and kind of a span. If two spans share them, their trace is assembled, which compares the starts too.
 pub(super) type SpanKey = (u128, u64, u8);
 
 /// A page of spans, with the positions of the columns that identify them. Reads include deleted spans.

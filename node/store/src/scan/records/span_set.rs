@@ -20,8 +20,8 @@ pub(super) struct SpanSet {
 #[derive(Default)]
 struct Trace {
     spans: Vec<SpanRow>,
-    /// The index in `spans` of each (span id, kind).
-    indices: BTreeMap<(u64, u8), usize>,
+    /// The index in `spans` of each [identity](oteld_columnar::model::Span::identity).
+    indices: BTreeMap<([u8; 8], u8, u64), usize>,
     bytes: usize,
 }
 
@@ -29,7 +29,7 @@ impl SpanSet {
     pub(super) fn add(&mut self, row: SpanRow) {
         let trace = self.traces.entry(row.span.trace_id).or_default();
         let bytes = row.memory_bytes();
-        match trace.indices.entry((u64::from_le_bytes(row.span.span_id), row.span.kind)) {
+        match trace.indices.entry(row.span.identity()) {
             Entry::Vacant(entry) => {
                 entry.insert(trace.spans.len());
                 trace.spans.push(row);

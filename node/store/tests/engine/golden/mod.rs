@@ -20,8 +20,8 @@ use oteld_columnar::batch::{Batch, PartRows};
 use oteld_columnar::column::canonical::row_bytes;
 use oteld_columnar::model::sample::Sample;
 use oteld_columnar::model::{
-    AnyValue, MetricRow, PointValue, RequestId, ResetHint, Rows, Series, Shard, Signal, SparseHistogram,
-    Tenant, Window,
+    AnyValue, MetricRow, PointValue, RequestId, ResetHint, Rows, Series, Shard, Signal, SpanRow,
+    SparseHistogram, Tenant, Window,
 };
 use oteld_columnar::scan::{
     Deduplication, Flow, Order, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanRequest,
@@ -99,6 +99,8 @@ fn rows_of(scan: &dyn Scan) -> String {
         ControlFlow::Continue(())
     })
     .unwrap();
+    // One span was sent again with a later start. The summaries of the releases have only that version.
+    assert_eq!(traces.iter_mut().map(remove_earlier_versions).sum::<usize>(), 1);
     traces.sort_by_key(|trace| trace.last().map(|row| row.span.start_time_unix_nano));
     rows.insert("traces", traces.iter().flatten().map(row_bytes).collect());
     rows.into_iter().fold(String::new(), |mut text, (signal, rows)| {
@@ -106,6 +108,13 @@ fn rows_of(scan: &dyn Scan) -> String {
         writeln!(text, "{signal} {} {hash:032x}", rows.len()).unwrap();
         text
     })
+}
+
+/// Removes the spans of a trace whose id and kind a later one has, and returns their number.
+fn remove_earlier_versions(trace: &mut Vec<SpanRow>) -> usize {
+    let key = |row: &SpanRow| (row.span.span_id, row.span.kind);
+    let latest = BTreeMap::from_iter(trace.iter().map(|row| (key(row), row.span.start_time_unix_nano)));
+    trace.extract_if(.., |row| row.span.start_time_unix_nano < latest[&key(row)]).count()
 }
 
 fn batch_file(signal: Signal, number: usize) -> String {
