@@ -61,7 +61,7 @@ pub use model::evidence::{Evidence, Inquiry};
 pub use model::newcomers::{BirthSearch, Births, Newcomer};
 pub use model::runs::Run;
 pub use model::writers::Extent;
-pub use model::{concurrent_writers, is_cumulative};
+pub use model::{MARGIN_MS, concurrent_writers, is_cumulative};
 pub use native::{BucketCounts, NativeBucket, NativeHistogram};
 pub use oteld_query_foundation::timeline::Timeline;
 pub use plan::{LOOKBACK_MS, Plan};

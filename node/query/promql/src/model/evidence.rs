@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MARGIN_NANOS;
 use super::instants::millis;
-use super::newcomers::{Newcomer, metric_hash, resource_hash, stream_hash};
+use super::newcomers::{Newcomer, metric_hash, process_hash, resource_hash, stream_hash};
 use super::resets::is_from_sdk;
 use super::runs::SIMULTANEOUS_MS;
 use crate::Windows;
@@ -28,6 +28,9 @@ const EXPORT_NANOS: u64 = SIMULTANEOUS_MS as u64 * 1_000_000;
 
 /// A process creates its instruments within this time. Replicas whose exports happen to coincide rarely started so close.
 const STARTUP_NANOS: u64 = 30_000_000_000;
+
+/// The start times in two resources with one instance id are at most this far apart if both are of one process.
+const PROCESS_START_NANOS: u64 = 1_000_000_000;
 
 /// How far back a writer's previous export is sought. This covers two export intervals of 15 minutes.
 const LOOKBACK_NANOS: u64 = 31 * 60_000_000_000;
@@ -96,7 +99,10 @@ impl Inquiry {
                     newcomers: within.map(|newcomer| **newcomer).collect(),
                 };
                 match self.question {
-                    Question::PreviousExport => search.previous_exports(&mut evidence)?,
+                    Question::PreviousExport => {
+                        search.previous_exports(&mut evidence)?;
+                        search.exports_of_other_gateways(&mut evidence)?;
+                    }
                     Question::EarlierPoints => search.earlier_points(self, &mut evidence)?,
                 }
             }
@@ -159,7 +165,10 @@ impl Search<'_> {
         // The series of a metric are in one shard, so every replica finds the same among them.
         let mut instruments = self.instruments();
         let is_sibling = |series: &Series| {
-            self.of_resource(&series.resource).iter().any(|newcomer| newcomer.metric == metric_hash(series))
+            let own = (metric_hash(series), resource_hash(&series.resource));
+            self.of_process(&series.resource)
+                .iter()
+                .any(|newcomer| (newcomer.metric, newcomer.resource) == own)
         };
         self.scan(&is_sibling, &mut |found| {
             let metric = metric_hash(found.series);
@@ -208,6 +217,30 @@ impl Search<'_> {
         })
     }
 
+    /// Adds the exports that reached the store with another resource. The previous one with the resource of a newcomer can be
+    /// many intervals ago.
+    fn exports_of_other_gateways(&self, evidence: &mut Evidence) -> Result<(), QueryError> {
+        if self.newcomers.iter().all(|newcomer| newcomer.process == newcomer.resource) {
+            return Ok(());
+        }
+        let elsewhere = |series: &Series| {
+            let resource = resource_hash(&series.resource);
+            self.of_process(&series.resource).iter().filter(move |newcomer| newcomer.resource != resource)
+        };
+        self.scan(&|series| elsewhere(series).next().is_some(), &mut |found| {
+            let stream = stream_hash(found.series);
+            for newcomer in elsewhere(found.series) {
+                let Some(previous) = last_time_of_process(found, newcomer) else { continue };
+                if stream == newcomer.stream {
+                    evidence.old.insert(*newcomer);
+                } else {
+                    evidence.add_interval(*newcomer, rounded_ms(newcomer.time_unix_nano - previous));
+                }
+            }
+            ControlFlow::Continue(())
+        })
+    }
+
     /// Groups the newcomers by their resource, metric, start time and time.
     fn instruments(&self) -> BTreeMap<(u64, u64, u64, u64), Instrument> {
         let mut all = BTreeMap::<_, Instrument>::new();
@@ -240,13 +273,13 @@ impl Search<'_> {
         })
     }
 
-    fn of_resource(&self, resource: &Resource) -> &[Newcomer] {
-        let hash = resource_hash(resource);
-        let rest = &self.newcomers[self.newcomers.partition_point(|newcomer| newcomer.resource < hash)..];
-        &rest[..rest.partition_point(|newcomer| newcomer.resource == hash)]
+    fn of_process(&self, resource: &Resource) -> &[Newcomer] {
+        let hash = process_hash(resource);
+        let rest = &self.newcomers[self.newcomers.partition_point(|newcomer| newcomer.process < hash)..];
+        &rest[..rest.partition_point(|newcomer| newcomer.process == hash)]
     }
 
-    /// Visits the series that have the resource of a newcomer and pass `test`.
+    /// Visits the series that are from the process of a newcomer and pass `test`.
     fn scan(
         &self,
         test: &dyn Fn(&Series) -> bool,
@@ -266,7 +299,7 @@ struct SearchFilter<'a> {
 
 impl SelectSeries for SearchFilter<'_> {
     fn each_predicate(&mut self, visit: &mut dyn FnMut(SeriesPredicate<'_>)) {
-        visit(SeriesPredicate::Resource(&|resource| !self.search.of_resource(resource).is_empty()));
+        visit(SeriesPredicate::Resource(&|resource| !self.search.of_process(resource).is_empty()));
     }
 
     fn matches(&mut self, series: &Series) -> bool {
@@ -341,8 +374,7 @@ impl Instrument {
     }
 }
 
-/// Returns the time since the previous point of a series, if the series is in the first export of `newcomer`. It is rounded,
-/// so that all series of the writer agree.
+/// Returns the time since the previous point of a series, if the series is in the first export of `newcomer`.
 fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<i64> {
     cancellation_point();
     let time = newcomer.time_unix_nano;
@@ -359,8 +391,21 @@ fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<
     } else {
         return None;
     };
-    let interval_ms = millis(export.times_unix_nano[row].saturating_sub(previous));
-    Some((interval_ms + SIMULTANEOUS_MS / 2) / SIMULTANEOUS_MS * SIMULTANEOUS_MS).filter(|ms| *ms > 0)
+    Some(rounded_ms(export.times_unix_nano[row].saturating_sub(previous))).filter(|ms| *ms > 0)
+}
+
+/// Rounds an export interval, so that all series of a writer agree on it.
+fn rounded_ms(nanos: u64) -> i64 {
+    (millis(nanos) + SIMULTANEOUS_MS / 2) / SIMULTANEOUS_MS * SIMULTANEOUS_MS
+}
+
+/// Returns the time of the last point that the process of `newcomer` sent of a series within the margin before its export.
+fn last_time_of_process(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<u64> {
+    cancellation_point();
+    let time = newcomer.time_unix_nano;
+    let points = found.within(&(time.saturating_sub(MARGIN_NANOS)..time.saturating_sub(EXPORT_NANOS)))?;
+    let is_of_process = |start: &u64| start.abs_diff(newcomer.start_unix_nano) <= PROCESS_START_NANOS;
+    Some(points.times_unix_nano[points.start_times_unix_nano.iter().rposition(is_of_process)?])
 }
 
 /// Returns the time of a writer's last point within the margin before `end_unix_nano`.

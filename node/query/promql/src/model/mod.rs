@@ -47,7 +47,8 @@ use crate::translate::is_untyped_prometheus;
 
 /// How far the context of a point reaches in both directions: 7.5 minutes, as for the selection among HA replicas.
 pub(crate) const MARGIN_NANOS: u64 = HA_REACH_NANOS_MAX;
-pub(crate) const MARGIN_MS: i64 = (MARGIN_NANOS / 1_000_000) as i64;
+/// The same in milliseconds. A point can change the meaning of those up to this long before it.
+pub const MARGIN_MS: i64 = (MARGIN_NANOS / 1_000_000) as i64;
 
 /// Returns the half-open range of Unix nanoseconds to scan for the points in `time_unix_nano`.
 pub(crate) fn with_margin(time_unix_nano: &Range<u64>) -> Range<u64> {

@@ -13,15 +13,18 @@ use oteld_columnar::model::identity::{series_id, stream_id};
 use oteld_columnar::model::{Resource, Scope, Series, Tenant};
 use oteld_query_foundation::leaf::Merge;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::evidence::{Evidence, Inquiry, Question};
 use super::instants::millis;
+use crate::translate::{has_own_instance, instance, job};
 use crate::{SamplesReply, SamplesRequest, Selector};
 
 /// The first point that a writer sent of a stored series. The hashes are equal on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Newcomer {
+    /// The [`process_hash`].
+    pub(super) process: u64,
     /// The [`resource_hash`].
     pub(super) resource: u64,
     pub(super) time_unix_nano: u64,
@@ -38,6 +41,7 @@ impl Newcomer {
 
     pub(super) fn new(series: &Series, time_unix_nano: u64, start_unix_nano: u64) -> Self {
         Newcomer {
+            process: process_hash(&series.resource),
             resource: resource_hash(&series.resource),
             time_unix_nano,
             start_unix_nano,
@@ -51,14 +55,23 @@ pub(super) fn resource_hash(resource: &Resource) -> u64 {
     stream_id(&Tenant::default(), resource, &Scope::default()).0 as u64
 }
 
+/// Identifies a sender without the attributes that gateways can change, if it has an instance id.
+pub(super) fn process_hash(resource: &Resource) -> u64 {
+    match instance(resource).filter(|_| has_own_instance(resource)) {
+        Some(id) => xxh3_64_with_seed(id.as_bytes(), xxh3_64(job(resource).unwrap_or_default().as_bytes())),
+        None => resource_hash(resource),
+    }
+}
+
 pub(super) fn metric_hash(series: &Series) -> u64 {
     xxh3_64(series.metric.name.as_bytes())
 }
 
-/// Identifies a series without the details of its scope, which gateways can change.
+/// Identifies a series without the details of its resource and scope, which gateways can change.
 pub(super) fn stream_hash(series: &Series) -> u64 {
     let scope = Scope { name: series.scope.name.clone(), ..Scope::default() };
-    series_id(&Tenant::default(), &series.resource, &scope, &series.metric, &series.attributes).0 as u64
+    let id = series_id(&Tenant::default(), &Resource::default(), &scope, &series.metric, &series.attributes);
+    id.0 as u64 ^ process_hash(&series.resource)
 }
 
 /// What the other points of its writer show about a newcomer.

@@ -10,6 +10,7 @@ use crate::world::{COUNTER, GAUGE, World};
 
 /// The start of a process that has been running for hours, in seconds.
 const STARTED: f64 = -10_800.25;
+const HOSTS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 const FAILURES: &str = "sum(increase(payments_total{status='failed'}[5m]))";
 
 fn service() -> World {
@@ -258,6 +259,28 @@ proptest! {
         let least = if is_old { (total(13) - total(10)) as f64 } else { 0.99 * truth };
         prop_assert!(value.is_some_and(|value| (least..=2.0 * truth).contains(&value)), "{value:?} for {truth}");
         prop_assert_eq!(warns, is_old);
+    }
+
+    #[test]
+    fn first_errors_count_at_once_behind_any_number_of_gateways(
+        gateways in (2..=HOSTS.len()).prop_flat_map(|count| prop::collection::vec(0..count, 31)),
+    ) {
+        for now in [600, 720, 780, 900, 1200, 1800] {
+            let mut world = service();
+            world.resource.extend([("service.instance.id", "a"), ("host.name", "")]);
+            for (gateway, host) in HOSTS.into_iter().enumerate() {
+                *world.resource.last_mut().unwrap() = ("host.name", host);
+                let received = |first: i64, value: i64| {
+                    let minutes = (first..=now / 60).filter(|minute| gateways[*minute as usize] == gateway);
+                    Vec::from_iter(minutes.flat_map(|minute| exports(STARTED, minute..=minute, |_| value)))
+                };
+                add_payments(&mut world, "failed", received(10, 500));
+                world.add("goroutines", "", GAUGE, &[], received(0, 9));
+            }
+            let value = ask(&world, FAILURES, now as f64).value.unwrap_or(0.0);
+            let expected = if now < 900 { 500.0..=1000.0 } else { 0.0..=0.0 };
+            prop_assert!(expected.contains(&value), "{value} at {now}");
+        }
     }
 }
 

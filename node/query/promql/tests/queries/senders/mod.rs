@@ -154,16 +154,8 @@ fn check_truth(seed: u64) -> Result<(), TestCaseError> {
         .map_err(|error| TestCaseError::fail(format!("{}: {error}", describe(&scenario))))
 }
 
-/// Returns whether a step meets the limit on first errors behind gateways: the points after an instant query can date them.
-fn has_undated_failures(scenario: &Scenario, query: &str, now: f64) -> bool {
-    let mut first_failures = scenario.processes.iter().filter_map(|process| scenario.first_failure(process));
-    query == FAILURES
-        && scenario.gateways != Gateways::Transparent
-        && first_failures.any(|time| (now - RANGE..=now).contains(&time))
-}
-
-/// Compares instant queries with the steps of range queries, unless they are `exempt`.
-fn check_steps(seed: u64, exempt: fn(&Scenario, &str, f64) -> bool) -> Result<(), TestCaseError> {
+/// Compares instant queries with the steps of range queries.
+fn check_steps(seed: u64) -> Result<(), TestCaseError> {
     let scenario = Scenario::generate(seed);
     let world = scenario.world(END);
     // Without a start time, the first interval of a process reaches back to its predecessor only if the query reads that.
@@ -177,7 +169,7 @@ fn check_steps(seed: u64, exempt: fn(&Scenario, &str, f64) -> bool) -> Result<()
     for query in [INCREASE, GAUGE, FAILURES, "sum(rate(requests_total[2m]))"].into_iter().chain(total) {
         let output = world.range(query, 20, END as i64, 89).expect(query);
         let Data::Matrix(matrix) = output.data else { panic!("{query} is a matrix") };
-        for now in (20..=END as i64).step_by(89).filter(|now| !exempt(&scenario, query, *now as f64)) {
+        for now in (20..=END as i64).step_by(89) {
             let step = matrix
                 .iter()
                 .flat_map(|series| &series.samples)
@@ -200,14 +192,22 @@ fn check_steps(seed: u64, exempt: fn(&Scenario, &str, f64) -> bool) -> Result<()
 #[test]
 fn gateways_are_merged_in_short_ranges_too() {
     for seed in [1288, 1972, 2066, 3730, 4673] {
-        check_steps(seed, |_, _, _| false).unwrap();
+        check_steps(seed).unwrap();
+    }
+}
+
+/// The later gateways of the counter `failures` have had a more recent export than the first one.
+#[test]
+fn later_points_do_not_change_the_birth_of_first_errors() {
+    for seed in [1897, 2584] {
+        check_steps(seed).unwrap();
     }
 }
 
 /// A replica starts between two points of another one, each of whose points has a new start time.
 #[test]
 fn a_lane_stays_occupied_by_a_writer_after_the_range() {
-    check_steps(895_002_170_202_836_494, |_, _, _| false).unwrap();
+    check_steps(895_002_170_202_836_494).unwrap();
 }
 
 /// The third replica appears between two points of the first, which is not the last one to have reported.
@@ -247,6 +247,6 @@ proptest! {
 
     #[test]
     fn an_instant_query_equals_its_step_of_a_range_query(seed: u64) {
-        check_steps(seed, has_undated_failures)?;
+        check_steps(seed)?;
     }
 }
