@@ -44,6 +44,8 @@ use crate::tenancy::TenantView;
 const EXPORT_DELAY_NANOS: u64 = 10_000_000_000;
 /// Number of minutes that one request aggregates, unless that exceeds a query limit.
 const CHUNK_MINUTES: usize = 30;
+/// Number of times that minutes are computed in one round, while another front writes them too.
+const STORE_ATTEMPTS: usize = 3;
 /// Number of points per write, and an estimate of the size of each in bytes.
 const WRITE_POINTS: usize = 4096;
 const POINT_BYTES: usize = 1024;
@@ -479,18 +481,30 @@ impl StatisticsWriter {
         minutes: &[Minute],
         losses: &Losses,
     ) -> Result<Counts, QueryError> {
-        // In the other order, an outdated computation could get a greater revision than a later one.
-        let mut stored = StoredPoints::default();
-        if self.view.state().supports(Feature::StatisticsRevisions) {
-            let minutes = BTreeSet::from_iter(minutes.iter().copied());
-            stored = self.data.query(tenant, StoredPointsRequest { signal, minutes }).await?;
+        let has_revisions = self.view.state().supports(Feature::StatisticsRevisions);
+        let request = StoredPointsRequest { signal, minutes: minutes.iter().copied().collect() };
+        for _ in 0..STORE_ATTEMPTS {
+            // In the other order, an outdated computation could get a greater revision than a later one.
+            let mut stored = StoredPoints::default();
+            if has_revisions {
+                stored = self.data.query(tenant, request.clone()).await?;
+            }
+            let aggregates = self.compute(tenant, signal, minutes).await?;
+            let has_overflow = aggregates.has_overflow();
+            let update = stored.revise(aggregates, losses);
+            let counts = update.counts();
+            self.write_in_parts(tenant, update.into_rows(tenant)).await?;
+            self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
+
+            // Another front may have admitted names from this overflow meanwhile. The later of the two sees the points of both.
+            if !(has_revisions && has_overflow)
+                || !self.data.query(tenant, request.clone()).await?.counts().exceed(&counts)
+            {
+                return Ok(counts);
+            }
         }
-        let aggregates = self.compute(tenant, signal, minutes).await?;
-        let update = stored.revise(aggregates, losses);
-        let counts = update.counts();
-        self.write_in_parts(tenant, update.into_rows(tenant)).await?;
-        self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);
-        Ok(counts)
+        let message = format!("several fronts keep storing the service statistics of tenant {}", tenant.0);
+        Err(QueryError::new(QueryErrorKind::Unavailable, message))
     }
 
     /// Computes the aggregates of some minutes of one window, within the limits on its services and span names.

@@ -48,6 +48,11 @@ impl Counts {
         self.0.get(&minute).copied().unwrap_or(0)
     }
 
+    /// Returns whether any minute has a greater count than in `other`.
+    pub fn exceed(&self, other: &Counts) -> bool {
+        self.0.iter().any(|(minute, count)| *count > other.get(*minute))
+    }
+
     pub(super) fn add(&mut self, minute: Minute, count: u64) {
         let sum = self.0.entry(minute).or_default();
         *sum = sum.saturating_add(count);

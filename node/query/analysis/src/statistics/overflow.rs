@@ -51,6 +51,11 @@ impl Key {
         };
         names.into_iter().flatten()
     }
+
+    /// Returns whether the key stands for the services or span names beyond the limits.
+    pub(super) fn is_overflow(&self) -> bool {
+        self.names().any(|(service, name)| service == OVERFLOW || name == Some(OVERFLOW))
+    }
 }
 
 /// A request for the names that the stored aggregates of a window have.
@@ -125,10 +130,7 @@ impl Aggregates {
 
     /// Returns whether any service or span name is counted as overflow.
     pub fn has_overflow(&self) -> bool {
-        self.0
-            .keys()
-            .flat_map(Key::names)
-            .any(|(service, name)| service == OVERFLOW || name == Some(OVERFLOW))
+        self.0.keys().any(Key::is_overflow)
     }
 
     /// Moves the span names beyond the limits to the overflow of their service. The most frequent names remain.

@@ -9,7 +9,8 @@ use oteld_columnar::scan::{PointProjection, Scan, ScanBudget, ScanScope, ValueRe
 use oteld_env::Random;
 use oteld_query_testing::{START, TestStore, pick};
 
-use super::super::admission::AdmittedNames;
+use super::super::admission::{AdmittedNames, OVERFLOW};
+use super::super::peers::PEERS;
 use super::super::tests::{in_memory, run, stream};
 use super::checkpoints::{self, Checkpoints, CheckpointsRequest};
 use super::compute::{self, ComputeRequest};
@@ -78,6 +79,8 @@ struct Metrics {
     writes: u128,
     now_unix_nano: u64,
     lift_unix_nano: u64,
+    /// The names with which the next round computes.
+    names: AdmittedNames,
 }
 
 impl Metrics {
@@ -87,6 +90,7 @@ impl Metrics {
             writes: 0,
             now_unix_nano: 1_800_000_000 * SECOND_NANOS,
             lift_unix_nano: 0,
+            names: AdmittedNames::default(),
         }
     }
 
@@ -121,7 +125,7 @@ impl Metrics {
             signal: SIGNAL,
             minutes: minutes.clone(),
             by_minute: true,
-            names: AdmittedNames::default(),
+            names: self.names.clone(),
             with_internal_roots: true,
         };
         let update = points.revise(run(spans, compute::leaf, request), losses);
@@ -228,6 +232,54 @@ async fn late_write_of_an_earlier_computation_is_repaired() {
     assert_ne!(metrics.table(), model(&spans));
     metrics.update(&spans, losses).await;
     assert_eq!(metrics.table(), model(&spans));
+}
+
+/// Returns the names of a window that has no room beyond `names` of the shop.
+fn admitted(names: &[&str]) -> AdmittedNames {
+    let mut admitted = AdmittedNames::default();
+    admitted.insert(PEERS, Some(ADDRESS));
+    names.iter().for_each(|name| admitted.insert("shop", Some(name)));
+    admitted.frozen()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spans_count_once_after_two_fronts_admit_different_names() {
+    let losses = &Losses::default();
+    for seed in 0..24 {
+        let random = &Random::from_seed(seed);
+        let names = ["a", "b", "c", "d", "e"];
+        let mut spans = Vec::from_iter((0..40).map(|trace| span(trace, false, pick(random, &names))));
+        let [first, second] = [(); 2].map(|()| [(); 2].map(|()| pick(random, &names)));
+        let mut metrics = Metrics::new().await;
+        metrics.names = admitted(&first);
+        let slow = metrics.round(&spans, losses).concat();
+        metrics.names = admitted(&second);
+        metrics.update(&spans, losses).await;
+        metrics.write(slow).await;
+
+        let stored = [first, second].concat();
+        metrics.names = admitted(&stored);
+        metrics.update(&spans, losses).await;
+        for row in spans.iter_mut().filter(|row| !stored.contains(&&*row.span.name)) {
+            row.span.name = OVERFLOW.into();
+        }
+        assert_eq!(metrics.table(), model(&spans), "seed {seed}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overflow_outlives_spans_that_no_request_has_deleted() {
+    let spans =
+        [(0, "a"), (4, "b"), (8, "c"), (12, "d"), (16, "e")].map(|(trace, name)| span(trace, false, name));
+    // Either a span with a name is missing, or more spans than have a name.
+    for remaining in [&spans[1..4], &spans[..2]] {
+        let mut metrics = Metrics::new().await;
+        metrics.names = admitted(&["a"]);
+        metrics.update(&spans, &Losses::default()).await;
+        let before = metrics.table();
+        metrics.update(remaining, &Losses::default()).await;
+        assert_eq!(metrics.table(), before);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

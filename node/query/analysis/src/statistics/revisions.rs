@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
+use itertools::Itertools;
 use oteld_columnar::model::remote_write::FLAG_HA_REPLICA;
 use oteld_columnar::model::{MetricRow, Signal, Tenant};
 use oteld_columnar::scan::{PointProjection, SeriesSamples};
@@ -16,9 +17,10 @@ use oteld_query_foundation::own_series::OwnSeries;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
+use super::super::admission::OVERFLOW;
 use super::counts::{Counts, count_of};
 use super::series::{SCOPE, metric_names, point, point_times};
-use super::{Aggregates, Key, Measure, Minute};
+use super::{Aggregates, Distribution, Key, Measure, Minute};
 
 /// Memory per point in a map, in bytes.
 const POINT_BYTES: usize = 3 * size_of::<(Minute, StoredPoint)>();
@@ -153,6 +155,15 @@ impl StoredPoints {
         bytes
     }
 
+    /// Returns the sum of the counts of each minute.
+    pub fn counts(&self) -> Counts {
+        let mut counts = Counts::default();
+        for (&(_, minute), point) in self.0.values().flatten() {
+            counts.add(minute, point.count);
+        }
+        counts
+    }
+
     /// Estimates the memory size in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.0.iter().map(|(key, points)| key.memory_bytes() + points.len() * POINT_BYTES).sum()
@@ -192,11 +203,12 @@ impl StoredPoints {
     fn replaced(&self, Aggregates(computed): &Aggregates, losses: &Losses) -> BTreeMap<Minute, Replaced> {
         let mut minutes = BTreeSet::new();
         let mut stored_rows = Counts::default();
+        let mut named = NamedRows::of(computed);
         for (key, points) in &self.0 {
             for (&(metric, minute), point) in points {
                 minutes.insert(minute);
                 if key.measure.counts_rows() && metric == 0 {
-                    stored_rows.add(minute, point.count);
+                    stored_rows.add(minute, point.count - named.take_from_overflow(key, minute, point.count));
                 }
             }
         }
@@ -223,6 +235,42 @@ impl StoredPoints {
     }
 }
 
+/// The computed rows that have their own name. The stored overflow counts them too if its writer had admitted other names.
+struct NamedRows<'a> {
+    computed: &'a BTreeMap<Key, BTreeMap<Minute, Distribution>>,
+    /// By service and minute. [`OVERFLOW`] has those of all services.
+    counts: BTreeMap<(&'a str, Minute), u64>,
+}
+
+impl<'a> NamedRows<'a> {
+    fn of(computed: &'a BTreeMap<Key, BTreeMap<Minute, Distribution>>) -> Self {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for (key, minutes) in computed.iter().filter(|(key, _)| key.measure.counts_rows()) {
+            let service = key.labels[0].as_str();
+            let overflows =
+                [(!key.is_overflow()).then_some(service), (service != OVERFLOW).then_some(OVERFLOW)];
+            for (overflow, (minute, distribution)) in
+                overflows.into_iter().flatten().cartesian_product(minutes)
+            {
+                *counts.entry((overflow, *minute)).or_default() += distribution.count;
+            }
+        }
+        NamedRows { computed, counts }
+    }
+
+    /// Returns how many of the `stored` rows of a key are now counted under their name. Only an overflow has any.
+    fn take_from_overflow(&mut self, key: &'a Key, minute: Minute, stored: u64) -> u64 {
+        if !key.is_overflow() {
+            return 0;
+        }
+        let computed = self.computed.get(key).and_then(|of| of.get(&minute)).map_or(0, |of| of.count);
+        let named = self.counts.entry((key.labels[0].as_str(), minute)).or_default();
+        let taken = stored.saturating_sub(computed).min(*named);
+        *named -= taken;
+        taken
+    }
+}
+
 /// The points to write for some minutes.
 #[derive(Debug)]
 pub struct Update {
@@ -234,11 +282,7 @@ pub struct Update {
 impl Update {
     /// Returns the counts that the store has after the update.
     pub fn counts(&self) -> Counts {
-        let mut counts = Counts::default();
-        for (&(_, minute), point) in self.result.0.values().flatten() {
-            counts.add(minute, point.count);
-        }
-        counts
+        self.result.counts()
     }
 
     pub fn into_rows(self, tenant: &Tenant) -> impl Iterator<Item = MetricRow> + use<> {
