@@ -136,6 +136,8 @@ fn requests(rows: &[SpanRow], time: Range<u64>) -> Vec<LeafRequest> {
         search("{}", 5),
         search("{}", 999),
         search("{ status = error }", 20),
+        search("{} | count() < 3", 999),
+        search("{} !< {} | count() = 1", 999),
         names(NamesOf::Services),
         names(NamesOf::Operations { service: "x".to_owned() }),
     ];

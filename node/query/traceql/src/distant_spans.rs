@@ -30,7 +30,7 @@ enum Knowledge {
     Complete,
 }
 
-/// Tells which candidates of a query continue beyond its margin.
+/// Tells which candidates of a query continue beyond its margin, or across the end of the tail-sampled windows.
 pub(super) struct DistantSpans<'a> {
     context: &'a LeafContext<'a>,
     range: TraceRange,
@@ -38,6 +38,8 @@ pub(super) struct DistantSpans<'a> {
     knowledge: Knowledge,
     /// The ranges beyond the margin that may have spans, once the first candidates are looked up.
     times: Vec<Range<u64>>,
+    /// The floor of the tenant, if tail sampling has reached the margin. A scan delivers the spans on each side apart.
+    floor_unix_nano: Option<u64>,
     /// The traces that were found to continue.
     traces: HashSet<[u8; 16]>,
     memory: MemoryReservation<'a>,
@@ -52,6 +54,7 @@ impl<'a> DistantSpans<'a> {
             filter,
             knowledge: Knowledge::Nothing,
             times: Vec::new(),
+            floor_unix_nano: None,
             traces: HashSet::default(),
             memory,
         }
@@ -70,7 +73,13 @@ impl<'a> DistantSpans<'a> {
                     self.times.push(time);
                 }
             }
-            self.knowledge = if self.times.is_empty() { Knowledge::Complete } else { Knowledge::Batches(0) };
+            let floor = self.context.scan.retention_floor(Signal::Traces, &self.context.tenant);
+            let Range { start, end } = self.range.with_margin;
+            if start < floor && floor < end && self.exist(&(start..floor))? {
+                self.floor_unix_nano = Some(floor);
+            }
+            let is_whole = self.times.is_empty() && self.floor_unix_nano.is_none();
+            self.knowledge = if is_whole { Knowledge::Complete } else { Knowledge::Batches(0) };
         }
         let Knowledge::Batches(earlier) = self.knowledge else { return Ok(()) };
         if earlier >= LOOKUP_TRACES_MAX {
@@ -123,18 +132,35 @@ impl<'a> DistantSpans<'a> {
         trace_ids.sort_by_cached_key(trace_id_hash);
         for chunk in trace_ids.chunks(LOOKUP_TRACES_MAX) {
             let wanted = BTreeSet::from_iter(chunk.iter().copied());
-            let predicate = Predicate::TraceIds(wanted.clone());
             for time in &self.times {
-                scan_ids(self.context, time, &predicate, &mut |found| {
-                    self.traces.extend(found.into_iter().filter(|id| wanted.contains(id)));
-                    self.memory.resize(self.traces.len() * TRACE_BYTES)?;
-                    Ok(Flow::Continue)
-                })?;
+                self.traces.extend(present(self.context, time, &wanted)?);
             }
+            if let Some(floor) = self.floor_unix_nano {
+                let Range { start, end } = self.range.with_margin;
+                let sampled = present(self.context, &(start..floor), &wanted)?;
+                self.traces.extend(present(self.context, &(floor..end), &sampled)?);
+            }
+            self.memory.resize(self.traces.len() * TRACE_BYTES)?;
         }
         trace_ids.clear();
         Ok(())
     }
+}
+
+/// Returns those of the traces `wanted` that have a span in a time range.
+fn present(
+    context: &LeafContext<'_>,
+    time_unix_nano: &Range<u64>,
+    wanted: &BTreeSet<[u8; 16]>,
+) -> Result<BTreeSet<[u8; 16]>, QueryError> {
+    let mut present = BTreeSet::new();
+    if !wanted.is_empty() {
+        scan_ids(context, time_unix_nano, &Predicate::TraceIds(wanted.clone()), &mut |found| {
+            present.extend(found.into_iter().filter(|id| wanted.contains(id)));
+            Ok(Flow::Continue)
+        })?;
+    }
+    Ok(present)
 }
 
 /// Visits the trace ids of the spans in a time range that may satisfy `predicate`.
