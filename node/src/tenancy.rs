@@ -134,6 +134,16 @@ impl TenantView {
         TenantView { members: members.collect() }
     }
 
+    /// Hides the spans of some traces.
+    #[must_use]
+    pub fn without_traces(&self, trace_ids: &BTreeSet<[u8; 16]>) -> Self {
+        let members = self.members.iter().cloned().map(|member| ViewMember {
+            restriction: member.restriction.without_traces(trace_ids.clone()),
+            tenant: member.tenant,
+        });
+        TenantView { members: members.collect() }
+    }
+
     /// Narrows the view by the selectors in [`LABEL_POLICY_HEADER`], if the request has that header.
     ///
     /// # Errors

@@ -43,6 +43,8 @@ pub enum Feature {
     ResentRollups,
     /// Enables the closing of windows before their tail sampling, which pauses until then.
     TailClosures,
+    /// Enables the evaluation of the traces that cross a change of the shard layout. The previous release cannot skip them.
+    CrossingTraces,
     /// Enables LogQL's `any()` in the translations of searches.
     LogArrayElements,
     /// Enables the identities of log records and deltas that hold in any batch. A front of the previous release would give
@@ -71,6 +73,7 @@ impl Feature {
             | Feature::Tombstones
             | Feature::ResentRollups
             | Feature::TailClosures
+            | Feature::CrossingTraces
             | Feature::LogArrayElements
             | Feature::ContentIdentity
             | Feature::EntityRefs

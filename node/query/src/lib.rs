@@ -45,6 +45,7 @@
 //! ```
 
 pub mod sampling;
+pub mod crossing;
 pub mod search;
 pub mod semi_join;
 mod selection;

@@ -10,6 +10,7 @@ mod api;
 mod backup;
 mod backup_settings;
 mod buckets;
+mod crossing_traces;
 mod deletion;
 mod usage;
 mod dev;

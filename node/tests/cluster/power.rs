@@ -20,14 +20,18 @@ fn say(control: &std::path::Path, line: &str) -> FaultReply {
 }
 
 /// A single-node cluster whose faults are injected through a control socket.
-struct Alone {
+pub(crate) struct Alone {
     dir: tempfile::TempDir,
-    front: Front,
+    pub front: Front,
     arguments: Vec<String>,
 }
 
 impl Alone {
     fn new() -> Alone {
+        Alone::with_settings(&[])
+    }
+
+    pub(crate) fn with_settings(settings: &[&str]) -> Alone {
         let dir = tempfile::tempdir().unwrap();
         let faults = dir.path().join("faults.json");
         let control = dir.path().join("control.sock");
@@ -44,11 +48,12 @@ impl Alone {
         ] {
             arguments.extend(["--set".to_owned(), format!("{key}={value}")]);
         }
+        arguments.extend(settings.iter().map(|setting| format!("--set={setting}")));
         Alone { dir, front: Front::at(query, grpc, http), arguments }
     }
 
     /// Starts the node and waits until it is ready.
-    async fn start(&self) -> Process {
+    pub(crate) async fn start(&self) -> Process {
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
         let process = Process::start(&arguments, &self.dir.path().join("log"));
         until("the node is ready", async || {
@@ -59,7 +64,7 @@ impl Alone {
         process
     }
 
-    fn say(&self, line: &str) {
+    pub(crate) fn say(&self, line: &str) {
         assert!(say(&self.dir.path().join("control.sock"), line).ok, "{line}");
     }
 }

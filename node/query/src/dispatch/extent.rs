@@ -1,9 +1,13 @@
 //! Tells the front whose rows and which times a leaf request reads, so that it asks only the shards that can have them.
 
+use std::ops::Range;
+
+use oteld_analysis::statistics::overflow::FirstNamesRequest;
 use oteld_columnar::model::Signal;
 use oteld_traceql::{NamesOf, NamesRequest};
 
 use super::LeafRequest;
+use crate::crossing::with_whole_traces;
 use crate::semi_join::ParsedQuery;
 
 /// The rows that a request may read.
@@ -41,6 +45,7 @@ impl LeafRequest {
             | Self::Names(_)
             | Self::SpanMetrics(_)
             | Self::Compare(_)
+            | Self::Orphans(_)
             | Self::Operations(_)
             | Self::Senders(_) => Extent::Spans,
             _ => Extent::From(0),
@@ -63,6 +68,24 @@ impl LeafRequest {
             Self::Similar(_) => true,
             _ => false,
         }
+    }
+
+    /// Returns the times of the spans that the request must see together with the others of their trace; `None` if it
+    /// evaluates single spans, or is an analysis.
+    pub fn trace_reach(&self) -> Option<Range<u64>> {
+        let queried = match self {
+            Self::Compute(request) | Self::FirstNames(FirstNamesRequest(request)) => {
+                return request.trace_reach();
+            }
+            Self::Search(request) if request.needs_whole_traces() => request.time_unix_nano.clone(),
+            _ if !self.evaluates_whole_traces() => return None,
+            Self::SpanMetrics(request) => request.intervals.time_unix_nano(),
+            Self::Compare(request) => request.intervals.time_unix_nano(),
+            Self::TraceIds(request) => request.time_unix_nano.clone(),
+            Self::Names(request) => request.time_unix_nano.clone(),
+            _ => return None,
+        };
+        Some(with_whole_traces(&queried))
     }
 
     /// Returns whether the replies of several tenants merge like those of several shards. A new request is refused for several

@@ -5,6 +5,8 @@
 mod extent;
 mod subqueries;
 
+use std::collections::BTreeSet;
+
 use oteld_analysis::errors::join;
 use oteld_analysis::statistics::{
     self, checkpoints, compute, counts, fingerprints, links, overflow, revisions, series, zeros,
@@ -20,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::extent::Extent;
 use crate::sampling::{self, SampledScan};
-use crate::{copy_search, deletion, export};
+use crate::{copy_search, crossing, deletion, export};
 use crate::{semi_join, senders, usage};
 
 /// The part of a query that runs on every storage node (a leaf).
@@ -108,6 +110,7 @@ requests! {
     Names(traceql::NamesRequest) -> traceql::NamesReply = traceql::names::leaf;
     SpanMetrics(traceql::MetricsRequest) -> traceql::MetricsReply = traceql::metrics::leaf;
     Compare(Box<traceql::CompareRequest>) -> traceql::CompareReply = traceql::compare::leaf;
+    Orphans(crossing::OrphansRequest) -> BTreeSet<[u8; 16]> = crossing::orphans;
 
     // Semi-joins.
     TraceIds(semi_join::TraceIdsRequest) -> semi_join::TraceIdsReply = semi_join::leaf;
@@ -213,6 +216,7 @@ impl LeafRequest {
             | Self::Stored(_)
             | Self::DeletedRows(_)
             | Self::DeletionPreview(_)
+            | Self::Orphans(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
             // Each set of shards would have its own vector index.
             Self::Similar(_) => Partitioning::None,
@@ -257,6 +261,7 @@ impl LeafRequest {
                 | Self::Names(_)
                 | Self::SpanMetrics(_)
                 | Self::Compare(_)
+                | Self::Orphans(_)
                 | Self::TraceIds(_)
                 | Self::Errors(_)
                 | Self::SpanErrors(_)
@@ -311,7 +316,7 @@ impl LeafReply {
             Self::StoredPoints(points) => 2 * points.memory_bytes(),
             Self::Senders(senders) => 2 * senders.bytes(),
             Self::Activity(activity) => activity.memory_bytes(),
-            Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) => 3 * wire_bytes,
+            Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) | Self::Orphans(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)
             | Self::SpanErrors(_)

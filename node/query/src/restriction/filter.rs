@@ -65,7 +65,7 @@ pub(super) struct Filter {
 
 impl Filter {
     pub(super) fn compile(restriction: &Restriction, limits: &Limits) -> Result<Self, QueryError> {
-        let Restriction { policies, described_series } = restriction;
+        let Restriction { policies, described_series, .. } = restriction;
         if policies.iter().flatten().map(|text| text.matches('~').count()).sum::<usize>() > REGEXES_MAX {
             return Err(QueryError::bad(format!(
                 "the access selectors have more than {REGEXES_MAX} regular expressions"

@@ -27,6 +27,9 @@ pub struct Restriction {
     /// The names of the series whose declared metadata is permitted. Declarations have no labels for the policies to test.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     described_series: BTreeSet<String>,
+    /// The traces that the caller may read, but that the front evaluates instead of the storage nodes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    skipped_traces: BTreeSet<[u8; 16]>,
 }
 
 impl Restriction {
@@ -41,6 +44,17 @@ impl Restriction {
     #[must_use]
     pub fn with_metadata_of(self, described_series: BTreeSet<String>) -> Self {
         Restriction { described_series, ..self }
+    }
+
+    /// Also hides the spans of these traces. That is no matter of access, so [`Self::permits_all`] ignores it.
+    #[must_use]
+    pub fn without_traces(self, skipped_traces: BTreeSet<[u8; 16]>) -> Self {
+        Restriction { skipped_traces, ..self }
+    }
+
+    /// Returns whether a storage node must apply the restriction.
+    pub fn hides_rows(&self) -> bool {
+        !self.permits_all() || !self.skipped_traces.is_empty()
     }
 
     pub fn permits_all(&self) -> bool {
@@ -64,7 +78,7 @@ impl Restriction {
         request: &LeafRequest,
     ) -> Result<LeafReply, QueryError> {
         // The coverage only tells the planner which days have rollups.
-        if self.permits_all() || matches!(request, LeafRequest::Coverage(_)) {
+        if !self.hides_rows() || matches!(request, LeafRequest::Coverage(_)) {
             return caches.execute(context, request);
         }
         if !reads_only_rows(request) {
@@ -77,7 +91,8 @@ impl Restriction {
             return leaf(context, request);
         }
         let filter = Filter::compile(self, context.limits)?;
-        let scan = RestrictedScan { inner: context.scan, filter: &filter };
+        let scan =
+            RestrictedScan { inner: context.scan, filter: &filter, skipped_traces: &self.skipped_traces };
         // The caches are derived from all rows, and must not learn of only some.
         leaf(&LeafContext { scan: &scan, ..context.clone() }, request)
     }
@@ -90,5 +105,7 @@ fn reads_only_rows(request: &LeafRequest) -> bool {
         request,
         Fingerprints(_) | Checkpoints(_) | Counts(_) | Stored(_) | Compute(_) | Links(_) | LinkedCalls(_)
     );
-    request.merges_across_tenants() || is_statistics || matches!(request, Export(_))
+    request.merges_across_tenants()
+        || is_statistics
+        || matches!(request, Export(_) | Orphans(_) | FirstNames(_))
 }

@@ -21,6 +21,7 @@ const VERDICTS_MAX: usize = 4096;
 pub(super) struct RestrictedScan<'a> {
     pub inner: &'a dyn Scan,
     pub filter: &'a Filter,
+    pub skipped_traces: &'a BTreeSet<[u8; 16]>,
 }
 
 /// Shows a selector only the permitted series. It may collect those that it sees.
@@ -105,6 +106,9 @@ impl Scan for RestrictedScan<'_> {
             };
             let mask = Vec::from_iter(batch.streams()?.streams.iter().map(is_permitted));
             batch.retain_streams(&mask)?;
+            if request.signal == Signal::Traces && !self.skipped_traces.is_empty() {
+                batch.retain_traces(|id| !self.skipped_traces.contains(&id))?;
+            }
             if !batch.is_empty() {
                 flow = visit(batch)?;
             }
@@ -120,7 +124,8 @@ impl Scan for RestrictedScan<'_> {
         projection: &Projection<'_>,
         visit: &mut dyn FnMut(Vec<SpanRow>) -> ControlFlow<()>,
     ) -> Result<(), ScanError> {
-        self.inner.traces_by_id(scope, budget, trace_ids, projection, &mut |mut spans| {
+        let trace_ids = trace_ids.difference(self.skipped_traces).copied().collect();
+        self.inner.traces_by_id(scope, budget, &trace_ids, projection, &mut |mut spans| {
             spans.retain(|row| self.filter.permits_resource(&row.stream.resource));
             if spans.is_empty() { ControlFlow::Continue(()) } else { visit(spans) }
         })
@@ -136,7 +141,7 @@ impl ScanMetadata for RestrictedScan<'_> {
         visit: SourceVisitor<'_>,
     ) -> Result<(), ScanError> {
         self.inner.each_source(signal, scope, budget, &mut |version, source| {
-            visit(version, &RestrictedScan { inner: source, filter: self.filter })
+            visit(version, &RestrictedScan { inner: source, ..*self })
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! All spans of a trace are in one shard, so filters over a whole trace run on one storage node. The
 //! exception is a trace that was in progress when the shard count changed: it is split over two shards, and
-//! a query may evaluate each shard's spans separately.
+//! the front evaluates it.
 
 pub mod ast;
 mod lexer;

@@ -46,6 +46,13 @@ pub struct SearchRequest {
     pub spans_per_trace: usize,
 }
 
+impl SearchRequest {
+    /// Returns false if single spans decide whether their trace matches.
+    pub fn needs_whole_traces(&self) -> bool {
+        self.query.needs_whole_traces() || self.trace_duration_nanos != (0, u64::MAX)
+    }
+}
+
 /// The traces that one storage node found.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SearchReply {
@@ -168,7 +175,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<Search
         memory,
     };
     let duration_nanos = request.trace_duration_nanos.0..=request.trace_duration_nanos.1;
-    let is_speculative = filter.needs_whole() || duration_nanos != (0..=u64::MAX);
+    let is_speculative = request.needs_whole_traces();
     let time = request.time_unix_nano.clone();
     let range = if is_speculative { TraceRange::new(time) } else { TraceRange::of_single_spans(time) };
     let mut reader = TraceReader::new(context, range, filter, filter.projection.clone());

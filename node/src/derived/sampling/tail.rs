@@ -10,6 +10,7 @@ use oteld_cluster::command::Command;
 use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Rows, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::crossing::with_whole_traces;
 use oteld_query::sampling::{RetainedTraces, SelectRequest};
 use oteld_query::versions::VersionsRequest;
 use oteld_query::{QueryError, QueryErrorKind};
@@ -24,6 +25,8 @@ use crate::derived::splits;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute;
+use crate::read::execute::crossing::{CrossingTraces, listings};
+use crate::read::leaf_client::LeafOptions;
 use crate::tenancy::TenantView;
 
 /// The longest wait for late spans to stop arriving, and the longest backoff after a failure, in rounds.
@@ -215,6 +218,7 @@ impl SamplingTasks {
     ) -> Result<TailCounts, QueryError> {
         let Range { start, end } = window.start_unix_nano()..window.end_unix_nano();
         self.statistics.store_spans(tenant, start..end + CALLS_NANOS).await?;
+        self.copy_crossing_traces(tenant, start..end).await?;
         let mut counts = TailCounts::default();
         let follows_sampled = sampled_until_unix_nano > 0;
         for shard in splits(&self.view, tenant)?.at(start).shards() {
@@ -230,6 +234,20 @@ impl SamplingTasks {
             counts += of_shard;
         }
         Ok(counts)
+    }
+
+    /// Retains the traces of a window that cross a change of the shard layout, because no shard can judge one. The copies tell
+    /// the shards of this window and of the later ones so.
+    async fn copy_crossing_traces(&self, tenant: &Tenant, time: Range<u64>) -> Result<(), QueryError> {
+        let view = TenantView::whole(tenant.clone());
+        let listings = listings(&self.data.read, &with_whole_traces(&time));
+        let mut crossing = CrossingTraces::new(&self.data.read, &view, listings, LeafOptions::default());
+        while let Some(traces) = crossing.next_batch().await? {
+            let spans = traces.value.into_values().flatten();
+            let unsampled = spans.filter(|row| row.span.start_time_unix_nano >= time.start);
+            self.write_spans(&tenant.sampled(), unsampled.collect()).await?;
+        }
+        Ok(())
     }
 
     /// Copies the spans that start in `time`, given the id and span count of each trace. A read that is too large is divided

@@ -13,6 +13,7 @@ pub(crate) mod errors;
 pub(crate) mod catalog;
 pub(super) mod result_cache;
 pub(crate) mod change_feed;
+pub(crate) mod crossing;
 mod scattered;
 mod semi_join;
 
@@ -46,7 +47,7 @@ async fn send(
 ) -> Result<LeafResponses, QueryError> {
     let splits_traces = tenant.has_several() && request.evaluates_whole_traces();
     let mut outcome = if request.subqueries().iter().all(|(subquery, ..)| subquery.has_result()) {
-        state.leaf_client.query(tenant, request, options).await?
+        crossing::query(state, tenant, request, options).await?
     } else {
         semi_join::run(state, tenant, request, options).await?
     };

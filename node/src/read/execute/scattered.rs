@@ -1,10 +1,11 @@
-//! Searches the traces of several tenants as whole traces (`docs/design/security.md`).
+//! Searches the traces of several tenants or shard layouts as whole traces (`docs/design/security.md`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use oteld_query::crossing::TRACE_NANOS_MAX;
 use oteld_query::traceql::ast::Spanset;
 use oteld_query::traceql::scattered::search_traces;
 use oteld_query::traceql::{SearchReply, SearchRequest, TraceSummary, TracesRequest, search};
@@ -15,7 +16,7 @@ use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
 /// How long before a search's range, or before a candidate, the other spans of a trace are sought.
-const MARGIN_NANOS: u64 = 3_600_000_000_000;
+const MARGIN_NANOS: u64 = TRACE_NANOS_MAX;
 /// The number of traces that are fetched at once.
 const BATCH_TRACES: usize = 100;
 /// A span filter that selects fewer traces than this decides the candidates alone.

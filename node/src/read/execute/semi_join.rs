@@ -6,7 +6,7 @@ use oteld_query::semi_join::{self, Subquery, TRACES_MAX, TraceIdsRequest};
 use oteld_query::{LeafRequest, QueryError, Request};
 use tokio::time::Instant;
 
-use super::merge;
+use super::{crossing, merge};
 use crate::read::leaf_client::{LeafOptions, LeafResponses, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
@@ -55,7 +55,7 @@ impl Execution<'_> {
             let timeout_ms = self.options.timeout_ms.unwrap_or(u64::MAX).min(state.limits.timeout_ms);
             let timeout_ms = Some(timeout_ms.saturating_sub(self.started.elapsed().as_millis() as u64));
             let options = LeafOptions { timeout_ms, ..self.options };
-            let mut outcome = state.leaf_client.query(self.tenant, resolved.value.clone(), options).await?;
+            let mut outcome = crossing::query(state, self.tenant, resolved.value.clone(), options).await?;
             outcome.absorb(resolved);
             outcome.incomplete.sort();
             outcome.incomplete.dedup();

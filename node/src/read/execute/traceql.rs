@@ -7,17 +7,18 @@ use std::sync::Arc;
 use oteld_columnar::model::SpanRow;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
+use oteld_query::crossing::with_whole_traces;
 use oteld_query::result_cache::Evaluation;
 use oteld_query::timeline::RangeQuery;
 use oteld_query::traceql::ast::SampleHint;
 use oteld_query::traceql::{
     MetricsExecution, MetricsResult, MetricsRound, NamesReply, NamesRequest, NextSample, SearchReply,
-    SearchRequest, ShardSample, TracesRequest, by_id, names, search,
+    SearchRequest, ShardSample, TraceSummary, TracesRequest, by_id, names, search,
 };
 use tokio::time::Instant;
 
 use super::result_cache::{self, EvaluatedRuns, evaluate_stale};
-use super::{merge, run, scattered};
+use super::{crossing, merge, run, scattered};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::read::profile::without_warnings;
 use crate::tenancy::TenantView;
@@ -35,8 +36,19 @@ pub(crate) async fn search(
         return Box::pin(scattered::search(state, tenant, request)).await;
     }
     let limit = request.limit;
-    let found = run(state, tenant, request, LeafOptions::default()).await?;
-    Ok(merge(state, move || found.map(|replies| search::merge(replies, limit))).await)
+    let found = run(state, tenant, request.clone(), LeafOptions::default()).await?;
+    let found = merge(state, move || found.map(|replies| search::merge(replies, limit))).await;
+
+    // Single spans find the right traces, but the summary of one that crosses a change of the layout may lack a part.
+    let may_cross = |trace: &TraceSummary| {
+        let time = trace.start_unix_nano..trace.start_unix_nano.saturating_add(trace.duration_nanos);
+        !crossing::listings(state, &with_whole_traces(&time)).is_empty()
+    };
+    if !request.needs_whole_traces() && found.value.traces.iter().any(may_cross) {
+        drop(found);
+        return Box::pin(scattered::search(state, tenant, request)).await;
+    }
+    Ok(found)
 }
 
 /// Fetches whole traces by id. Unknown ids are omitted from the result.

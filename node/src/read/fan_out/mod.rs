@@ -204,7 +204,7 @@ impl FanOut {
             tombstone_revision_min = tombstone_revision_min.max(deletion.id);
         }
         let mut restriction = Bytes::new();
-        if !member.restriction.permits_all() {
+        if member.restriction.hides_rows() {
             restriction = rmp_serde::to_vec_named(&member.restriction).map_err(internal)?.into();
         }
         Ok(WireRequest {

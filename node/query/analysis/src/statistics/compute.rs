@@ -38,6 +38,12 @@ pub struct ComputeRequest {
 }
 
 impl ComputeRequest {
+    /// Returns the times of the spans whose parents and children the request needs; `None` if it reads no spans.
+    pub fn trace_reach(&self) -> Option<Range<u64>> {
+        let time = self.minutes.first()?.start_unix_nano()..self.minutes.last()?.end_unix_nano();
+        (self.signal == Signal::Traces).then(|| with_parents(&time))
+    }
+
     /// Returns the time ranges to scan. Each is within a window, and covers the requested minutes in that window.
     pub(super) fn ranges(&self) -> Vec<Range<u64>> {
         let windows = self.minutes.iter().chunk_by(|minute| minute.window());

@@ -1,6 +1,7 @@
 //! Examples of the requests of TraceQL and of semi-joins.
 
 use oteld_columnar::model::Signal;
+use oteld_query::crossing::OrphansRequest;
 use oteld_query::semi_join::TraceIdsRequest;
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
 use oteld_query::traceql::metrics::Intervals;
@@ -44,6 +45,10 @@ pub(super) fn lookups() -> Vec<Example> {
         ("traceql-pipeline", search("{ kind = server } >> { status = error } | by(name) | count() > 0")),
         ("traceql-semi-join", search(semi_join)),
         ("traceql-traces", traces.into()),
+        (
+            "traceql-orphans",
+            OrphansRequest { change_unix_nano: TIME.start + MINUTE, time_unix_nano: TIME }.into(),
+        ),
         ("traceql-names", names(NamesOf::Services)),
         ("traceql-operations", names(NamesOf::Operations { service: "cart".into() })),
         ("traceql-attributes", names(attributes)),

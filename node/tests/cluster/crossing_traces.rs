@@ -1,0 +1,122 @@
+//! Tests that the traces that cross a change of the shard count are evaluated and sampled as a whole.
+
+use oteld_env::Random;
+use serde_json::{Value, json};
+
+use crate::power::Alone;
+use crate::process::{PATIENCE, until, until_within};
+use crate::send::{Export, Front, Way, spans};
+use crate::senders::SECOND;
+
+const TRACES: usize = 60;
+const HOUR: u64 = 3600 * SECOND;
+
+/// Builds span `id` of a chain: a client in `shop`, a server in `db`, and a task in `db` that fails in every other trace.
+fn span(trace: usize, id: u64, start: u64) -> Export {
+    let mut export = spans(if id == 1 { "shop" } else { "db" }, trace as u128 + 1, [(id, start)]);
+    let Export::Traces(request) = &mut export else { unreachable!() };
+    let span = &mut request.resource_spans[0].scope_spans[0].spans[0];
+    span.kind = 4 - id as i32;
+    if id > 1 {
+        span.parent_span_id = (id - 1).to_be_bytes().to_vec();
+    }
+    if id == 3 && trace.is_multiple_of(2) {
+        span.status.get_or_insert_default().code = 2;
+    }
+    export
+}
+
+/// Stores traces before, across and after a change. A server can start before its client, and a task much later.
+async fn store_traces(front: &Front, change: u64) {
+    let random = Random::from_seed(1);
+    for trace in 0..TRACES {
+        let client = change - 20 * SECOND + random.in_range(0..30 * SECOND);
+        let server = client - 4 * SECOND + random.in_range(0..20 * SECOND);
+        let task = server + random.in_range(0..if trace.is_multiple_of(3) { HOUR } else { SECOND });
+        for (id, start) in (1..).zip([client, server, task]) {
+            front.store(&span(trace, id, start), Way::HttpProtobuf).await;
+        }
+    }
+}
+
+/// The two hours on each side of a change.
+struct Surroundings<'a> {
+    front: &'a Front,
+    change: u64,
+}
+
+impl Surroundings<'_> {
+    async fn ask(&self, path: &str, parameters: &[(&str, &str)]) -> Value {
+        let [start, end] =
+            [self.change - 2 * HOUR, self.change + 2 * HOUR].map(|time| (time / SECOND).to_string());
+        let range = [("start", start.as_str()), ("end", end.as_str())];
+        self.front.ask(path, &[&range[..], parameters].concat()).await.unwrap()
+    }
+
+    async fn search(&self, query: &str) -> Vec<Value> {
+        let body = self.ask("/tempo/api/search", &[("q", query), ("limit", "100")]).await;
+        body["traces"].as_array().cloned().unwrap_or_default()
+    }
+
+    /// Returns the client, the server and the number of calls of each edge of the service graph.
+    async fn edges(&self) -> Value {
+        let body = self.ask("/api/v1/services/stats", &[]).await;
+        let edges = body["dependencies"].as_array().unwrap().iter();
+        edges.map(|edge| json!([edge["client"], edge["server"], edge["calls"]])).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn traces_stay_whole_across_a_change_of_the_shard_count() {
+    let alone = Alone::with_settings(&["meta.shards=4", "sampling.interval=1s"]);
+    let _process = alone.start().await;
+    let front = &alone.front;
+    // A change takes a day, so it is made two days ago.
+    alone.say(r#"{"do":"clock","offset_ms":-172800000}"#);
+    front.expect_ctl("shards count 3", 0, &[]);
+    alone.say(r#"{"do":"clock","offset_ms":0}"#);
+    let layouts: Value = serde_json::from_str(&front.expect_ctl("-o json shards width", 0, &[])).unwrap();
+    let change = layouts[1]["from_unix_nano"].as_u64().unwrap();
+    until("the new shards are open", async || {
+        front.send(&spans("probe", 999, [(1, change + 5 * HOUR)]), Way::HttpProtobuf).await
+    })
+    .await;
+    store_traces(front, change).await;
+
+    let around = Surroundings { front, change };
+    for (query, expected) in [
+        ("{ kind = client } >> { status = error }", TRACES / 2),
+        ("{ status = error } << { kind = client }", TRACES / 2),
+        ("{ kind = client } && { kind = internal }", TRACES),
+        ("{ kind = client } !> { kind = server }", 0),
+        ("{} | count() = 3", TRACES),
+        ("{} | count() < 3", 0),
+        ("{ kind = internal }", TRACES),
+    ] {
+        let traces = around.search(query).await;
+        assert_eq!(traces.len(), expected, "{query}");
+        assert!(traces.iter().all(|trace| trace["rootServiceName"] == "shop"), "{query}: {traces:?}");
+    }
+    let query = r#"{ trace:rootService = "shop" } | count_over_time()"#;
+    let body = around.ask("/tempo/api/metrics/query", &[("q", query)]).await;
+    assert_eq!(body["series"][0]["value"].as_f64(), Some(3.0 * TRACES as f64), "{body}");
+    let edges = json!([["shop", "db", TRACES]]);
+    assert_eq!(around.edges().await, edges);
+
+    // The cluster does not accept the leap of its clock by itself.
+    front.expect_ctl("retention confirm-time --yes", 0, &[]);
+    front.expect_ctl("sampling tail 0 --after 1h --yes --now", 0, &[]);
+    until_within(5 * PATIENCE, "the windows are sampled", async || {
+        let status = front.ask("/api/v1/admin/sampling", &[]).await?[0].take();
+        let is_sampled = status["tail_until_unix_nano"].as_u64() > Some(change + 2 * HOUR);
+        if is_sampled && around.search("{}").await.len() < TRACES {
+            Ok(())
+        } else {
+            Err(status.to_string().into())
+        }
+    })
+    .await;
+    assert_eq!(around.search("{ kind = client } >> { status = error }").await.len(), TRACES / 2);
+    assert_eq!(around.search("{} | count() < 3").await, Vec::<Value>::new());
+    assert_eq!(around.edges().await, edges);
+}
