@@ -313,6 +313,7 @@ slos:
         let left = front.prometheus_value(&query).await.unwrap();
         assert!((left - expected).abs() < 1e-6 && status["error"].is_null(), "{left}: {status}");
     }
+    front.expect_ctl("slos", 0, &["ratio: `errors` matches no series"]);
     let rules = front.ask("/api/v1/rules", &[("type", "record")]).await.unwrap();
     assert_eq!(rules["data"]["groups"][0]["rules"][0]["name"], "oteld_anomaly_score");
 }
