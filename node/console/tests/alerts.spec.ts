@@ -74,7 +74,7 @@ test.describe("with a shared node", () => {
     await link(page, "Rules").click();
     await link(rows(page, "Rules"), "Graph").click();
     await expect(heading(page)).toHaveText("Metrics");
-    await expect(editor(page)).toHaveText("queue > 100");
+    await expect(editor(page)).toHaveText(["queue", "100"]);
     await page.goBack();
 
     await link(page, "Show the errors").click();

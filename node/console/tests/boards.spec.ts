@@ -210,8 +210,11 @@ test("an alert on one series of a chart has a preview, and can be edited", async
   await button(dialog(page), "Create").click();
   await link(dialog(page), "Many errors").click();
 
-  // This preview runs the stored expression, which selects the series on the server.
   await button(page, "Edit Many errors").click();
+  await expect(select(dialog(page), "Series").locator(":checked")).toHaveText("error");
+  await select(dialog(page), "Series").selectOption({ label: "each" });
+  await expect(panel(page, "Preview")).toContainText("Would have fired 3 times");
+  await select(dialog(page), "Series").selectOption({ label: "error" });
   await expect(panel(page, "Preview")).toContainText("Would have fired 2 times, for 8 min");
   await select(dialog(page), "For").selectOption({ label: "15 min" });
   await expect(panel(page, "Preview")).toContainText("Would not have fired");
@@ -247,7 +250,7 @@ test("an alert from a service's chart fires in TraceQL, and links to the service
 
   await link(page, "Active alerts").click();
   const alert = rows(page, "Alerts").first();
-  await expect(alert).toContainText(/firing.*The value is \d+.*ms, above 400 ms/);
+  await expect(alert).toContainText(/firing.*The value is \d+.*ms, above 400ms/);
   await expect(link(alert, "Logs")).toHaveAttribute("href", /bank/);
   await link(alert, "Graph").click();
   await expect(heading(page)).toHaveText("Traces");

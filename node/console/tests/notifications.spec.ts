@@ -3,19 +3,10 @@ import { writeFileSync } from "node:fs";
 import type { Locator, Page } from "@playwright/test";
 import { HOUR, MINUTE, SECOND } from "../src/model/time";
 import { usualName, usualRule } from "../src/model/usual";
-import { expect, test as base } from "./harness/fixtures";
+import { expect, test } from "./harness/fixtures";
 import type { Oteld } from "./harness/oteld";
 import { button, expectAccessible, link, messages, panel, rows, select, submit } from "./harness/page";
-import { Receiver } from "./harness/receiver";
 import { Sender, type TestSpan } from "./harness/telemetry";
-
-const test = base.extend<{ receiver: Receiver }>({
-  receiver: async ({}, use) => {
-    const receiver = await Receiver.start();
-    await use(receiver);
-    receiver.stop();
-  },
-});
 
 /** The statistics and the rules of the console each run once a minute. */
 const FIRST_ALERT = { timeout: 4 * MINUTE };
@@ -258,7 +249,7 @@ test("an alert is silenced in two clicks, and remains in the history", async ({ 
   await loadRules(sharedNode, tenant, [{ ...disk, expr: "vector(1) > 1" }, diskFull]);
   await open("alerts", { alertname: "Disk" });
   await link(page, "Show its history").click();
-  await expect(rows(page, "History")).toHaveText([/^resolvedDiskhost=db "1"/]);
+  await expect(rows(page, "History")).toHaveText([/^endedDiskhost=db "1"/]);
   await button(page, "Remove Disk").click();
   await expect(rows(page, "History").filter({ hasText: "DiskFull" })).toHaveText([/^firing/]);
   await expectAccessible(page);

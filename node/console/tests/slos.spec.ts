@@ -45,6 +45,12 @@ test("the SLOs of a service show their budgets and what burned them", async ({ p
   await page.goBack();
 
   await button(page, "Edit payment-availability").click();
+  await field(page, "Objective (%)").fill("95");
+  await button(dialog(page), "Save").click();
+  await expect(rows(page, "Causes")).toHaveText([/^charge.*880%$/, /^refund.*220%$/]);
+  await expect(page.getByText("may be wrong")).toHaveCount(0);
+
+  await button(page, "Edit payment-availability").click();
   await select(dialog(page), "Measure").selectOption("latency");
   await select(dialog(page), "Operation").selectOption("refund");
   await field(page, "At most").fill("1s");
@@ -86,4 +92,22 @@ test("an SLO of two queries reports a mistake, and then its budget", async ({ pa
   await expect(heading(page)).toHaveText("jobs / night");
   await expect(budget(page)).toHaveText("75%");
   await expect(rows(page, "Causes")).toHaveText([/result="failed"/]);
+  const warning = page.getByText("The query of bad events matches no series");
+  await expect(warning).toHaveCount(0);
+
+  await button(page, "Edit jobs / night").click();
+  await field(page, "Bad events per second").fill("rate(jbos_total[$window])");
+  await button(dialog(page), "Save").click();
+  await expect(warning).toBeVisible();
+  await link(page.getByRole("main"), "SLOs").click();
+  await expect(rows(page, "SLOs")).toContainText("matches no series");
+});
+
+test("a budget says that statistics are missing", async ({ page, open, send }) => {
+  // The shared node stores no statistics.
+  await send.trace(1, [{ id: 1, service: "payment", name: "charge", at: -600 * SECOND, duration: 20 }]);
+  await open("services", { service: "payment" });
+  await button(page, "Add SLO").click();
+  await button(dialog(page), "Create").click();
+  await expect(page.getByText(/The statistics of \d+ minutes? are not stored yet/)).toBeVisible();
 });

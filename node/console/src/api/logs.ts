@@ -132,29 +132,56 @@ export function logPatterns(query: string, range: TimeRange): Query<LogPattern[]
   );
 }
 
+export interface TailMessage {
+  /** The newest first. */
+  lines: LogLine[];
+  /** The number of further lines that have arrived. */
+  skipped: number;
+  /** Why an unknown number of lines may be missing. */
+  incomplete?: string;
+  position: string;
+}
+
 export interface TailListener {
-  onOpen(): void;
-  /** Receives lines, the newest first. `hasGap` means that the server skipped some. */
-  onLines(lines: LogLine[], hasGap: boolean): void;
+  onMessage(message: TailMessage): void;
   onClose(reason: string): void;
 }
 
-/** Follows a query, beginning with its newest `limit` lines. Returns a function that stops it. */
-export function tailLogs(query: string, limit: number, listener: TailListener): () => void {
+/** The server sends a message every 20 s, unless its queries fail or are slow. */
+const TAIL_SILENCE_MAX = 150 * SECOND;
+
+/**
+ * Follows a query, beginning with its newest `limit` lines, or after the message with a `position`. Returns a function
+ * that stops it.
+ */
+export function tailLogs(query: string, limit: number, position: string, listener: TailListener): () => void {
   // Browsers cannot set headers on a WebSocket, and proxies log URLs, so credentials travel as subprotocols.
   const protocols = ["oteld.v1"];
   if (token.value) protocols.push(`oteld.token.${base64url(token.value)}`);
   if (tenant.value) protocols.push(`oteld.tenant.${base64url(tenant.value)}`);
   const origin = location.origin.replace(/^http/, "ws");
-  const socket = new WebSocket(`${origin}${API}/tail${queryString({ query, limit })}`, protocols);
-  socket.onopen = listener.onOpen;
-  socket.onclose = (event) => listener.onClose(event.reason);
-  socket.onmessage = (event) => {
-    const message: { streams: Stream[]; dropped_entries?: unknown[] } = JSON.parse(event.data);
-    listener.onLines(mergeStreams(message.streams, "forward").reverse(), message.dropped_entries !== undefined);
-  };
-  return () => {
+  const socket = new WebSocket(`${origin}${API}/tail${queryString({ query, limit, position })}`, protocols);
+  const watch = () => window.setTimeout(() => fail("the server does not respond"), TAIL_SILENCE_MAX);
+  let timer = watch();
+  function stop() {
+    clearTimeout(timer);
     socket.onclose = null;
     socket.close();
+  }
+  function fail(reason: string) {
+    stop();
+    listener.onClose(reason);
+  }
+  socket.onclose = (event) => fail(event.reason);
+  socket.onmessage = (event) => {
+    clearTimeout(timer);
+    timer = watch();
+    const body: { streams: Stream[]; dropped_entries?: { labels: Labels }[]; position?: string } = JSON.parse(
+      event.data,
+    );
+    const { skipped = 0, incomplete } = body.dropped_entries?.[0]?.labels ?? {};
+    const lines = mergeStreams(body.streams, "forward").reverse();
+    listener.onMessage({ lines, skipped: Number(skipped), incomplete, position: body.position ?? "" });
   };
+  return stop;
 }

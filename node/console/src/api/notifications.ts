@@ -134,6 +134,9 @@ export interface Episode {
   first_firing_at: string;
   last_firing_at: string;
   is_firing: boolean;
+  /** Whether it may still fire, because its rule awaits its first evaluation. */
+  is_waiting: boolean;
+  is_silenced: boolean;
 }
 
 export interface AlertHistory {

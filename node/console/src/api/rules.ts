@@ -53,8 +53,13 @@ export interface Group {
 
 export const ruleGroups = map(get<{ data: { groups: Group[] } }>(`${API}/rules`), ({ data }) => data.groups);
 
-export const firingAlerts = map(get<{ data: { alerts: Alert[] } }>(`${API}/alerts`), ({ data }) =>
-  data.alerts.filter(({ state }) => state === "firing"),
+/** The firing alerts, and the number of rules that await their first evaluation. */
+export const firingAlerts = map(
+  get<{ data: { alerts: Alert[]; waitingRules?: number } }>(`${API}/alerts`),
+  ({ data }) => ({
+    alerts: data.alerts.filter(({ state }) => state === "firing"),
+    waitingRules: data.waitingRules ?? 0,
+  }),
 );
 
 export const hasAlertmanager = map(

@@ -1,8 +1,9 @@
 // Service level objectives, and their error budgets (proto/api/src/slos.rs).
 import { rateGrid, type Grid, type Labels, type Matrix } from "../model/series";
 import { durationLiteral, replaceSyntax } from "../model/source";
+import { STATISTICS_LAG_MAX } from "../model/statistics";
 import { MINUTE, SECOND, type TimeRange } from "../model/time";
-import { all, get, map, write, type Query } from "./http";
+import { all, get, map, rangeParams, write, type Query } from "./http";
 import { instantQuery, rangeQuery, type InstantValue } from "./metrics";
 
 const API = "/api/v1/slos";
@@ -33,6 +34,8 @@ export interface SloStatus {
   period_seconds: number;
   /** The severities of its firing alerts. */
   firing: string[];
+  /** Whether its rules await their first evaluation. */
+  is_waiting: boolean;
   error: string | null;
   /** PromQL with the variable `$window`. */
   queries: { errors: string; total: string; error_ratio: string; budget_left: string };
@@ -72,10 +75,23 @@ export function budgetLeft({ queries, period_seconds }: SloStatus, time: number)
   return map(instantQuery(withWindow(queries.budget_left, period_seconds * SECOND), time), onlyNumber);
 }
 
-/** Returns the number of bad events that the objective allows in the period up to `time`. */
-export function budgetEvents({ slo, queries, period_seconds }: SloStatus, time: number): Query<number> {
+/** Returns the number of events in the period up to `time`. */
+export function periodEvents({ queries, period_seconds }: SloStatus, time: number): Query<number> {
   const rate = instantQuery(`sum(${withWindow(queries.total, period_seconds * SECOND)}\n)`, time);
-  return map(rate, (values) => (onlyNumber(values) ?? 0) * period_seconds * allowedRatio(slo));
+  return map(rate, (values) => (onlyNumber(values) ?? 0) * period_seconds);
+}
+
+export function hasErrorSeries({ queries, period_seconds }: SloStatus, time: number): Query<boolean> {
+  const count = instantQuery(`count(${withWindow(queries.errors, period_seconds * SECOND)}\n)`, time);
+  return map(count, (values) => values.length > 0);
+}
+
+/** Counts the minutes whose service statistics are due, but are missing or outdated. */
+export function unstoredMinutes({ start, end }: TimeRange): Query<number> {
+  // The endpoint rounds the end up.
+  const settled = { start, end: end - STATISTICS_LAG_MAX - MINUTE };
+  const statistics = get<{ scanned_minutes: number }>("/api/v1/services/stats", { ...rangeParams(settled), limit: 1 });
+  return map(statistics, ({ scanned_minutes }) => scanned_minutes);
 }
 
 export interface BurnHistory {

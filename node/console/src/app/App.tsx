@@ -3,13 +3,15 @@ import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 import { Page } from "../components/layout";
 import { Empty } from "../components/states";
 import { NewAlertDialog } from "../pages/alerts/AlertDialog";
+import { RuleGraph } from "../pages/alerts/RuleGraph";
 import { PinDialog } from "../pages/boards/PinDialog";
 import { SaveDialog } from "../pages/boards/SaveDialog";
 import { TracePage } from "../pages/trace/TracePage";
 import { refusal } from "../state/access";
 import { caller, signInPrompt } from "../state/credentials";
 import { closeDialog, dialog } from "../state/dialog";
-import { pageLink, path } from "../state/router";
+import { languageOfPage } from "../state/links";
+import { pageLink, param, path } from "../state/router";
 import { isRedeeming } from "./oidc";
 import { isAvailable, PAGES } from "./pages";
 import { Sidebar } from "./Sidebar";
@@ -59,6 +61,8 @@ function CurrentPage() {
 
   const traceId = /^traces\/([^/]+)$/.exec(path.value)?.[1];
   if (traceId) return <TracePage traceId={traceId} />;
+  const language = languageOfPage(path.value);
+  if (language && param("rule")) return <RuleGraph language={language} />;
   const page = PAGES.find((page) => page.path === path.value);
   if (page && refusal.value && !isAvailable(page))
     return <DeadEnd title={page.title} reason={REFUSAL_REASONS[refusal.value]} />;

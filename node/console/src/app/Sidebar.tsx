@@ -76,7 +76,7 @@ function Command({ icon, label, onClick }: { icon: IconName; label: string; onCl
 }
 
 function FiringCount() {
-  const count = useQuery(firingAlerts, 30 * SECOND).data?.length;
+  const count = useQuery(firingAlerts, 30 * SECOND).data?.alerts.length;
   return count ? (
     <span class="badge" role="img" aria-label={`${formatCount(count)} firing`} data-tone="bad">
       {formatCount(count)}

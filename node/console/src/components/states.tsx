@@ -98,14 +98,18 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
-/** An empty result that a longer time range might fill. */
-export function EmptyRange({ title }: { title: string }) {
+/** An empty result that a longer time range might fill. The children are further actions. */
+export function EmptyRange({ title, children }: { title: string; children?: ComponentChildren }) {
   const isShort = range.value.end - range.value.start < 7 * DAY;
   return (
-    <Empty title={title}>
-      {isShort ? <a href={viewLink({ range: "7d" })}>Search the last 7 days</a> : "Change the time range"}, or see{" "}
-      <a href={pageLink("")}>how to send telemetry</a>.
-    </Empty>
+    <div class="state">
+      <strong>{title}</strong>
+      <p>
+        {isShort ? <a href={viewLink({ range: "7d" })}>Search the last 7 days</a> : "Change the time range"}, or see{" "}
+        <a href={pageLink("")}>how to send telemetry</a>.
+      </p>
+      {children}
+    </div>
   );
 }
 

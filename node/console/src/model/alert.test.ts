@@ -8,7 +8,9 @@ import {
   previewGrid,
   searchOf,
   selectSeries,
+  splitThreshold,
   suggestThreshold,
+  unselectSeries,
   withRange,
 } from "./alert";
 import { DAY, MINUTE } from "./time";
@@ -65,6 +67,29 @@ test("a TraceQL series is selected by a filter and its quantile", () => {
   expect(selectSeries({ language: "traceql", query }, { p: "0.99", "span.code": "500" })).toBe(
     '{ } | { (span.code = 500 || span.code = "500") } | quantile_over_time(duration, 0.99) by (span.code)',
   );
+});
+
+test("the selection of a series can be undone", () => {
+  const cases = [
+    ["promql", "sum by (a, b) (rate(c[5m]))", { a: 'x", "", "")', b: "" }],
+    ["logql", 'sum by (level) (rate({a="b"} [5m]))', { level: "error" }],
+    ["traceql", "{ } | rate() by (status, span.code)", { status: "error", "span.code": "500" }],
+    ["traceql", "{ } | quantile_over_time(duration, 0.5, 0.95, 0.99) by (name)", { p: "0.95", name: "GET /{id}" }],
+  ] as const;
+  for (const [language, query, labels] of cases) {
+    const selected = selectSeries({ language, query }, labels) ?? "";
+    expect([query, selected].map((query) => unselectSeries({ language, query }))).toEqual([query, query]);
+  }
+  const filtered = '{ } | { name = "a" } | rate() by (status)';
+  expect(unselectSeries({ language: "traceql", query: filtered })).toBe(filtered);
+});
+
+test("a threshold is split off only if it applies to the whole expression", () => {
+  expect(splitThreshold("(a or b) >= -1e3")).toEqual({ query: "a or b", threshold: "-1e3" });
+  expect(splitThreshold('(a{b="or"}) / (c > 0)<0.5\n')).toEqual({ query: '(a{b="or"}) / (c > 0)', threshold: "0.5" });
+  expect(splitThreshold("{ .a > 1 } | rate() > 2")).toEqual({ query: "{ .a > 1 } | rate()", threshold: "2" });
+  for (const expression of ["a", "a > b", "a > bool 1", "a > 1 and b > 2", "a # > 1", 'a{b="> 1"}'])
+    expect(splitThreshold(expression), expression).toBeUndefined();
 });
 
 test("a series fires after the condition has held long enough, and a gap resets it", () => {

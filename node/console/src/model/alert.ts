@@ -1,11 +1,12 @@
 // Builds the expression of an alert from a chart's query, and predicts when it would have fired.
+import { countBy, isMetricQuery as isLogMetricQuery } from "./logql";
 import { matcher } from "./promql";
 import { rateGrid, sum, timestamps, type Grid, type Labels, type Matrix } from "./series";
-import { durationLiteral, replaceSyntax, withInterval, type Language, type Source } from "./source";
-import { extensible } from "./spansets";
+import { durationLiteral, INTERVAL, replaceSyntax, withInterval, type Language, type Source } from "./source";
+import { extensible, withMetricStage } from "./spansets";
 import { quote, STRING_LITERAL, withoutStrings } from "./syntax";
 import { HOUR, MINUTE, type TimeRange } from "./time";
-import { METRIC_STAGE } from "./traceql";
+import { isMetricQuery as isSpanMetricQuery, METRIC_STAGE } from "./traceql";
 
 /** Of the rules that the console creates. */
 export const EVALUATION_INTERVAL = MINUTE;
@@ -74,6 +75,26 @@ export function parseExpression(language: Language, expression: string): (Condit
   return { query: isGapZero ? summed : query, operator, threshold: Number(number), isGapZero };
 }
 
+/** Splits any expression that ends with a comparison of all of it with a number. */
+export function splitThreshold(expression: string): { query: string; threshold: string } | undefined {
+  const [, operand = "", threshold] = /^(.*?)(?:[<>]=?|[=!]=)\s*(-?[\d.]+(?:e[+-]?\d+)?)\s*$/s.exec(expression) ?? [];
+  let outside = withoutStrings(operand);
+  while (/\([^()]*\)/.test(outside)) outside = outside.replace(/\([^()]*\)/g, " ");
+  if (!threshold || /\b(and|or|unless)\b|#/i.test(outside)) return undefined;
+  const inner = /^\s*\((.*)\)\s*$/s.exec(operand)?.[1];
+  return { query: (inner && isBalanced(inner) ? inner : operand).trim(), threshold };
+}
+
+/** Turns a search into the number of its matches. Other queries remain. */
+export function countingSource(source: Source): Source {
+  const { language, query } = source;
+  if (language === "logql" && !isLogMetricQuery(query))
+    return { language, query: countBy(query, "service_name", INTERVAL) };
+  if (language === "traceql" && !isSpanMetricQuery(query))
+    return { language, query: withMetricStage(query, "count_over_time()") };
+  return source;
+}
+
 function isBalanced(query: string): boolean {
   let depth = 0;
   for (const character of withoutStrings(query)) {
@@ -113,6 +134,19 @@ export function selectSeries({ language, query }: Source, labels: Labels): strin
     "vector(1)",
   );
   return `(${query}\n) and on (${Object.keys(labels).join(", ")}) ${selected}`;
+}
+
+/** The inverse of `selectSeries`, which offers the usual quantiles again. Other queries remain. */
+export function unselectSeries({ language, query }: Source): string {
+  if (language !== "traceql")
+    return /^\((.*)\n\) and on \([\w, ]*\) (?:label_replace\()+vector\(1\).*, "", ""\)$/s.exec(query)?.[1] ?? query;
+  const filter = new RegExp(
+    String.raw`\| \{ \(?([\w.:]+) = (?:${STRING_LITERAL}|[^"{}])*\} (?=\|[^{}]*\bby\s*\([^)]*\1)`,
+  );
+  const quantiles = (own: string) => [...new Set([0.5, 0.95, 0.99, Number(own)])].sort().join(", ");
+  return replaceSyntax(query.replace(filter, ""), /quantile_over_time\s*\([^,]+, *[\d.]+(?=\))/, (call) =>
+    call.replace(/[\d.]+$/, quantiles),
+  );
 }
 
 function selectSpanSeries(query: string, { p: quantile, ...fields }: Labels): string | undefined {

@@ -1,7 +1,16 @@
 // The thresholds and the rules of the usual alerts.
 import { expect, test } from "@playwright/test";
 import { parseExpression } from "./alert";
-import { suggestErrorPercent, suggestIdleMinutes, suggestLatencyMs, usualRule } from "./usual";
+import { templateText } from "./alert";
+import {
+  parseUsualRule,
+  suggestErrorPercent,
+  suggestIdleMinutes,
+  suggestLatencyMs,
+  USUAL_KINDS,
+  usualName,
+  usualRule,
+} from "./usual";
 
 const calm = (value: number) => Array<number>(30).fill(value);
 
@@ -31,4 +40,16 @@ test("a service's name cannot change a query or a template", () => {
   const { expr, summary } = usualRule("anomaly", '"{{ 1 }}', 0);
   expect(expr).toBe('oteld_anomaly_score{service="\\"{{ 1 }}"} > 0');
   expect(summary).toBe('"{{ "{{" }} 1 }} has an anomaly');
+});
+
+test("the threshold of a usual alert can be read from its rule", () => {
+  const service = "{{ pay";
+  const thresholds = { errors: 0.7, latency: 333, traffic: 7.5, anomaly: 0 };
+  for (const kind of USUAL_KINDS) {
+    const { expr, summary } = usualRule(kind, service, thresholds[kind]);
+    const labels = { service_name: templateText(service) };
+    const rule = { name: usualName(kind, service), query: expr, labels, annotations: { summary } };
+    expect(parseUsualRule(rule)).toEqual({ kind, service, threshold: thresholds[kind] });
+    expect(parseUsualRule({ ...rule, query: `2 * ${expr}` })).toBeUndefined();
+  }
 });

@@ -1,7 +1,7 @@
 // The usual alerts of a service: their rules, and thresholds that suit its recent requests.
 import { quantileOf, templateText } from "./alert";
 import { shortenName } from "./board";
-import type { Series } from "./series";
+import type { Labels, Series } from "./series";
 import { durationLiteral } from "./source";
 import { latencyQuantile, STATISTICS_LAG_MAX, sumRequests } from "./statistics";
 import { quote } from "./syntax";
@@ -27,6 +27,33 @@ export interface UsualRule {
   severity: string;
   summary: string;
   unit?: string;
+}
+
+export interface UsualAlert {
+  kind: UsualKind;
+  service: string;
+  /** As in `usualRule`. */
+  threshold: number;
+}
+
+interface StoredRule {
+  name: string;
+  query: string;
+  labels: Labels;
+  annotations?: Labels;
+}
+
+/** The inverse of `usualRule`. Returns nothing for other rules. */
+export function parseUsualRule({ name, query, labels, annotations }: StoredRule): UsualAlert | undefined {
+  const service = (labels.service_name ?? "").replaceAll(templateText("{{"), "{{");
+  const kind = USUAL_KINDS.find((kind) => usualName(kind, service) === name);
+  if (!kind) return undefined;
+  const limit = Number(/> (\S+)$/.exec(query)?.[1]);
+  // The expression has only the rounded minutes.
+  const minutes = Number(/at least (\S+) min$/.exec(annotations?.summary ?? "")?.[1]);
+  const thresholds = { errors: limit * 100, latency: limit * 1000, traffic: minutes, anomaly: 0 };
+  const threshold = Number(thresholds[kind].toPrecision(12));
+  return usualRule(kind, service, threshold).expr === query ? { kind, service, threshold } : undefined;
 }
 
 export function usualName(kind: UsualKind, service: string): string {

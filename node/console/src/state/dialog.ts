@@ -14,6 +14,10 @@ export interface ChartSubject {
 
 export const dialog = signal<{ kind: "save" } | { kind: "pin" | "alert"; chart: ChartSubject } | undefined>(undefined);
 
+export function openAlertDialog(title: string, source: Source, unit?: string) {
+  dialog.value = { kind: "alert", chart: { title, source, unit, bars: false } };
+}
+
 export function closeDialog() {
   dialog.value = undefined;
 }

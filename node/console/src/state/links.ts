@@ -3,7 +3,7 @@ import { logTerm, spanKey } from "../model/fields";
 import type { Params } from "../model/params";
 import { encodeSearch, SIGNALS, type SearchParams, type Signal } from "../model/search";
 import type { Labels } from "../model/series";
-import type { Source } from "../model/source";
+import type { Language, Source } from "../model/source";
 import { formatChoices, formatTerms, isExpressible } from "../model/terms";
 import { attributeQuery, peerQuery, type PeerKind } from "../model/traceql";
 import { pageLink } from "./router";
@@ -42,9 +42,15 @@ export function logsLink(fields: Labels, params: Params = {}): string {
   return pageLink("logs", { text: formatTerms(terms), ...params });
 }
 
+const QUERY_PAGES = { promql: "metrics", logql: "logs", traceql: "traces" };
+
+export function languageOfPage(page: string): Language | undefined {
+  return (Object.keys(QUERY_PAGES) as Language[]).find((language) => QUERY_PAGES[language] === page);
+}
+
 /** Opens a query on the page of its language. */
 export function queryLink({ language, query }: Source, params: Params = {}): string {
-  return pageLink({ promql: "metrics", logql: "logs", traceql: "traces" }[language], { q: query, ...params });
+  return pageLink(QUERY_PAGES[language], { q: query, ...params });
 }
 
 /** Leads from a search of spans to the logs of its traces, or from a search of logs to their traces. */

@@ -1,11 +1,13 @@
 // Gives each test its own tenant on a shared node, and fails it on any script error or policy violation.
 import { test as base, expect } from "@playwright/test";
 import { Oteld } from "./oteld";
+import { Receiver } from "./receiver";
 import { Sender } from "./telemetry";
 
 interface Fixtures {
   tenant: string;
   send: Sender;
+  receiver: Receiver;
   /** Opens a view of the test's tenant. */
   open(view: string, params?: Record<string, string>): Promise<void>;
   /** Prepares a node that only this test uses. */
@@ -26,6 +28,12 @@ export const test = base.extend<Fixtures, { sharedNode: Oteld }>({
   tenant: ({}, use) => use(crypto.randomUUID()),
 
   send: ({ sharedNode, tenant }, use) => use(new Sender(sharedNode, { "X-Scope-OrgID": tenant })),
+
+  receiver: async ({}, use) => {
+    const receiver = await Receiver.start();
+    await use(receiver);
+    receiver.stop();
+  },
 
   open: ({ page, sharedNode, tenant }, use) =>
     use(async (view, params) => {

@@ -89,9 +89,8 @@ export class Sender {
     return this.node.post("otlp", "/v1/logs", { resourceLogs }, this.headers);
   }
 
-  /** A tail delivers lines within 10 s of now. These start at the late end, in case the write is slow. */
   liveLogs(...texts: string[]) {
-    return this.logs(texts.map((text) => ({ text, at: Date.now() + 9 * SECOND - this.origin })));
+    return this.logs(texts.map((text) => ({ text, at: Date.now() - this.origin })));
   }
 
   trace(trace: number, spans: TestSpan[]) {

@@ -6,6 +6,7 @@ import { formatCount, formatDuration } from "../../model/format";
 import type { Plot } from "../../model/plots";
 import type { Matrix, Series } from "../../model/series";
 import { useQuery } from "../../state/useQuery";
+import { AlertButton } from "../AlertButton";
 import { Panel } from "../layout";
 import { EmptyRange, Result } from "../states";
 import { Chart } from "./Chart";
@@ -42,7 +43,9 @@ export function Graph({ query, title, unit, exemplars, actions, toPlots, childre
               {children?.(matrix)}
             </>
           ) : (
-            <EmptyRange title="No series match" />
+            <EmptyRange title="No series match">
+              {matrix.source && <AlertButton title={matrix.source.query} source={matrix.source} unit={unit} />}
+            </EmptyRange>
           )
         }
       </Result>

@@ -8,7 +8,9 @@ import { addTerm, formatTerm, removeChoices } from "../../model/terms";
 import { encodeRange, endingAt } from "../../model/time";
 import { range } from "../../state/range";
 import { now, pageLink, viewLink } from "../../state/router";
+import { withSearchDescription } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
+import { AlertButton } from "../AlertButton";
 import { LinkButton } from "../controls";
 import { Result } from "../states";
 
@@ -26,6 +28,12 @@ export function NoMatches({ search }: { search: Search }) {
         <Result of={culprit.isLoading ? { ...culprit, data: undefined } : culprit}>
           {(culprit) => culprit && <Cause search={search} culprit={culprit} />}
         </Result>
+      )}
+      {conditions.length > 0 && (
+        <AlertButton
+          title={withSearchDescription(`Matching ${records}`)}
+          source={{ language: signal === "logs" ? "logql" : "traceql", query: search.query }}
+        />
       )}
     </div>
   );

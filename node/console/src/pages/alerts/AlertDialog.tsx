@@ -20,6 +20,7 @@ import { AlertPreview } from "./AlertPreview";
 import { countsGapAsZero, draftFromChart, fixedGapIsZero, scalesOf, toRule, type Draft, type Scale } from "./draft";
 import { DurationField } from "./DurationField";
 import { NoDestination } from "./NoDestination";
+import { SeverityField } from "./SeverityField";
 
 const SERIES_CHOICES_MAX = 100;
 const OPERATORS: Option[] = [
@@ -41,26 +42,33 @@ interface AlertDialogProps {
 
 export function AlertDialog({ initial, isNew, version, onClose }: AlertDialogProps) {
   const [draft, setDraft] = useState(initial);
-  const [seriesQuery, setSeriesQuery] = useState("");
   const [typed, setTyped] = useState<{ text: string; scale: Scale }>();
   const update = (change: Partial<Draft>) => setDraft({ ...draft, ...change });
 
   // The preview loads all series, so that the choice of one needs no request.
-  const { language } = draft.source;
+  const { seriesQuery, source } = draft;
+  const { language } = source;
   const windowed = (query: string) => (language === "traceql" ? query : withRange(query, draft.window));
   const grid = previewGrid(language, range.value, draft.window);
   // A rule has no hints and is exact, so an estimate must not determine the preview or the suggested threshold.
-  const previewed = language === "traceql" ? extensible(draft.source.query) : windowed(draft.source.query);
-  const result = useQuery(withoutPreview(evaluate({ language, query: previewed }, grid)));
-  const choices = seriesChoices(draft.source, result.data?.series ?? []);
+  const previewOf = (query: string) =>
+    withoutPreview(evaluate({ language, query: language === "traceql" ? extensible(query) : windowed(query) }, grid));
+  const all = useQuery(previewOf(source.query));
+  const choices = seriesChoices(source, all.data?.series ?? []);
   const chosen = choices.find(({ query }) => query === seriesQuery);
+  // The saved series may have no recent data, or no longer differ from the others by the same labels.
+  const isUnlisted = seriesQuery !== "" && !all.isLoading && !chosen;
+  const unlisted = useQuery(isUnlisted ? previewOf(seriesQuery) : undefined);
+  const result = isUnlisted ? unlisted : all;
   const selected = result.data && chosen ? { ...result.data, series: [chosen.series] } : result.data;
+  const names = new Map(choices.map(({ query, name }) => [query, name]));
+  for (const query of [initial.seriesQuery, seriesQuery]) if (query && !names.has(query)) names.set(query, "as before");
   const isGapZero = countsGapAsZero(draft);
   const matrix = selected && isGapZero ? totalOrZero(selected) : selected;
 
   const entry = typed ?? initialEntry(draft, matrix && suggestThreshold(matrix, draft.operator));
   const threshold = entry.text === "" ? NaN : Number(entry.text) * entry.scale[1];
-  const rule = toRule(draft, windowed(chosen?.query ?? draft.source.query), threshold);
+  const rule = toRule(draft, windowed(seriesQuery || source.query), threshold);
 
   async function submit() {
     const name = checkName(draft.name);
@@ -89,12 +97,12 @@ export function AlertDialog({ initial, isNew, version, onClose }: AlertDialogPro
     >
       {isNew && <TextField label="Name" value={draft.name} onChange={(name) => update({ name })} autofocus />}
       <div class="fields">
-        {choices.length > 0 && (
+        {names.size > 0 && (
           <SelectField
             label="Series"
-            value={chosen?.query ?? ""}
-            options={[["", isGapZero ? "total" : "each"], ...choices.map(({ query, name }): Option => [query, name])]}
-            onChange={setSeriesQuery}
+            value={seriesQuery}
+            options={[["", isGapZero ? "total" : "each"], ...names]}
+            onChange={(seriesQuery) => update({ seriesQuery })}
           />
         )}
         {hasWindow && (
@@ -119,15 +127,7 @@ export function AlertDialog({ initial, isNew, version, onClose }: AlertDialogPro
           value={draft.hold}
           onChange={(hold) => update({ hold })}
         />
-        <SelectField
-          label="Severity"
-          value={draft.labels.severity ?? ""}
-          options={[...new Set([initial.labels.severity ?? "", "info", "warning", "critical"])].map((name) => [
-            name,
-            name,
-          ])}
-          onChange={(severity) => update({ labels: { ...draft.labels, severity } })}
-        />
+        <SeverityField saved={initial.labels} labels={draft.labels} onChange={(labels) => update({ labels })} />
       </div>
       {fixedGapIsZero(draft) === undefined && (
         <CheckboxField

@@ -11,7 +11,9 @@ import { countsGapAsZero, type Draft } from "./draft";
 export function AlertPreview({ matrix, draft, threshold }: { matrix: Matrix; draft: Draft; threshold: number }) {
   const { grid, series } = matrix;
   if (series.length === 0)
-    return <Empty title="No data to preview">Without data, an alert does not fire, even below a threshold.</Empty>;
+    return (
+      <Empty title="No data to preview">The alert fires once the query has a value that passes the threshold.</Empty>
+    );
   if (draft.source.language === "promql" && series.some(({ labels }) => labels.histogram === "count"))
     return (
       <Notice tone="warning">
@@ -48,7 +50,6 @@ export function AlertPreview({ matrix, draft, threshold }: { matrix: Matrix; dra
         {series.length > 1 && "Each series fires separately. "}
         {grid.step > EVALUATION_INTERVAL &&
           `The preview has a value every ${formatDuration(grid.step)}, but the rule runs every minute, and may also catch peaks in between. `}
-        The preview includes data that arrived late, which the rule would have missed.{" "}
         {countsGapAsZero(draft) ? "No data counts as 0." : "A gap never fires."}
       </small>
     </section>

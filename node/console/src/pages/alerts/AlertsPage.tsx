@@ -9,6 +9,7 @@ import { Empty, Notice, Result } from "../../components/states";
 import { formatCount, plural } from "../../model/format";
 import { pageLink, param, setParams, viewLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
+import { AddAlertButton } from "./AddAlert";
 import { AlertTable } from "./AlertTable";
 import { POLL_INTERVAL } from "./cells";
 import { DestinationList } from "./DestinationList";
@@ -21,6 +22,7 @@ import { alertRows, matches, ruleRows, STATES, type AlertRow, type RuleRow } fro
 import { RuleDialogs } from "./RuleActions";
 import { RuleTable } from "./RuleTable";
 import { SilenceDialog, SilenceList } from "./Silences";
+import { WaitingRules } from "./WaitingRules";
 
 const TABS = {
   alerts: "Active alerts",
@@ -35,7 +37,15 @@ const STATE_OPTIONS: Option[] = [["", "any"], ...STATES.map((state): Option => [
 export function AlertsPage() {
   const tab = currentTab(TABS);
   return (
-    <Page title="Alerts" actions={<span class="muted">Updated automatically</span>}>
+    <Page
+      title="Alerts"
+      actions={
+        <>
+          <span class="muted">Updated automatically</span>
+          <AddAlertButton />
+        </>
+      }
+    >
       <div class="stack alerts">
         <Tabs tabs={TABS} />
         {tab !== "destinations" && <NoDestination pollMs={POLL_INTERVAL} />}
@@ -79,6 +89,7 @@ function Status({ groups }: { groups: Group[] }) {
           </p>
         </Notice>
       )}
+      <WaitingRules count={rules.filter(isWaiting).length} />
       <Stats items={totals} />
       <FilterControls>
         <Select
@@ -95,6 +106,10 @@ function Status({ groups }: { groups: Group[] }) {
   );
 }
 
+function isWaiting({ rule }: RuleRow): boolean {
+  return rule.health === "unknown" && rule.state !== undefined;
+}
+
 function CurrentTable({ rules, alerts }: { rules: RuleRow[]; alerts: AlertRow[] }) {
   const tab = currentTab(TABS);
   const filter = currentFilter();
@@ -105,6 +120,8 @@ function CurrentTable({ rules, alerts }: { rules: RuleRow[]; alerts: AlertRow[] 
   );
   if (tab === "alerts") {
     const rows = alerts.filter((row) => matches(filter, row));
+    if (rows.length === 0 && rules.some((row) => isWaiting(row) && [row.rule.name, ""].includes(filter.alertname)))
+      return <Empty title="Waiting for the first evaluation" />;
     // A notification is often opened after its alert has resolved.
     if (filter.alertname && !alerts.some(({ rule }) => rule.name === filter.alertname)) {
       return (

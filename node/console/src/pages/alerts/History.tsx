@@ -27,7 +27,7 @@ const PERIODS: Option[] = [
 const COLUMNS: Column<Episode>[] = [
   {
     title: "State",
-    cell: ({ is_firing }) => <Badge tone={is_firing ? "bad" : "good"}>{is_firing ? "firing" : "resolved"}</Badge>,
+    cell: (episode) => <State {...episode} />,
     order: ({ is_firing }) => Number(is_firing),
   },
   {
@@ -73,6 +73,20 @@ function Episodes({ total, episodes }: AlertHistory) {
       {total > episodes.length && (
         <p class="footnote">
           Only the latest {formatCount(episodes.length)} of {formatCount(total)} are loaded. Select a label to see more.
+        </p>
+      )}
+    </>
+  );
+}
+
+function State({ is_firing, is_waiting, is_silenced }: Episode) {
+  const ended = is_waiting ? <Badge tone="warning">not known yet</Badge> : <Badge tone="good">ended</Badge>;
+  return (
+    <>
+      {is_firing ? <Badge tone="bad">firing</Badge> : ended}
+      {is_silenced && (
+        <p>
+          <Badge>silenced</Badge>
         </p>
       )}
     </>

@@ -9,12 +9,14 @@ interface NoDestinationProps {
   pollMs?: number;
   /** Opens the link in another tab, so that a form keeps its contents. */
   isInForm?: boolean;
+  /** Says nothing if there is no destination. */
+  onlyFailures?: boolean;
 }
 
-export function NoDestination({ pollMs, isInForm }: NoDestinationProps) {
+export function NoDestination({ pollMs, isInForm, onlyFailures }: NoDestinationProps) {
   const { isNobody, failing = [] } = useQuery(afterWrites(recipients), pollMs).data ?? {};
   const target = isInForm ? "_blank" : undefined;
-  if (isNobody) {
+  if (isNobody && !onlyFailures) {
     return (
       <Notice tone="warning">
         <p>

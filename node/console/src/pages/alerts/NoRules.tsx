@@ -26,8 +26,9 @@ export function NoRules() {
   return (
     <div class="stack">
       <Empty title="This tenant has no rules">
-        Select Add alerts on the page of a <a href={pageLink("services")}>service</a>, or <Icon name="bell" /> Create
-        alert below any chart. Or load a rule file in Prometheus' format, with PromQL, LogQL or TraceQL expressions.
+        Select Add alert above, Add alerts on the page of a <a href={pageLink("services")}>service</a>, or{" "}
+        <Icon name="bell" /> Create alert below any chart. Or load a rule file in Prometheus' format, with PromQL, LogQL
+        or TraceQL expressions.
       </Empty>
       {Object.entries(steps).map(([title, text]) => (
         <Panel title={title} actions={<CopyButton text={text} label="Copy" />}>

@@ -1,5 +1,5 @@
 // Creates the usual alerts of a service in one step, and the tenant's first destination with them.
-import { useMemo, useState } from "preact/hooks";
+import { useMemo, useRef, useState } from "preact/hooks";
 import { all, map, type Query } from "../../api/http";
 import { rangeQuery } from "../../api/metrics";
 import {
@@ -9,13 +9,13 @@ import {
   recipients,
   testDestination,
 } from "../../api/notifications";
-import { putRule, ruleGroups } from "../../api/rules";
+import { isEditable, ruleGroups } from "../../api/rules";
 import { serviceStatistics } from "../../api/services";
 import { CheckboxField, FormDialog, TextField } from "../../components/forms";
 import { Icon } from "../../components/Icon";
 import { Dialog } from "../../components/layout";
 import { Notice, Result } from "../../components/states";
-import { extremes, templateText } from "../../model/alert";
+import { extremes } from "../../model/alert";
 import { formatDuration, formatPercent, optional, plural } from "../../model/format";
 import { fixedGrid } from "../../model/series";
 import { errorRatio, latencyQuantile, sumRequests } from "../../model/statistics";
@@ -23,27 +23,28 @@ import { endingAt, HOUR, MINUTE, SECOND } from "../../model/time";
 import {
   FAILURES_MIN,
   LATENCY_QUANTILE,
+  parseUsualRule,
   suggestErrorPercent,
   suggestIdleMinutes,
   suggestLatencyMs,
   USUAL_KINDS,
   USUAL_RANGE,
   usualName,
-  usualRule,
   type UsualKind,
 } from "../../model/usual";
 import { pageLink } from "../../state/router";
 import { useQuery } from "../../state/useQuery";
 import { channelOfUrl } from "./channel";
 import { NoDestination } from "./NoDestination";
+import { saveUsualAlert, UsualThreshold, type SavedRule } from "./UsualAlertEditor";
 
 const HISTORY = 6 * HOUR;
 const NEW_SERVICE_HISTORY = 15 * MINUTE;
 
-const TEXTS: Record<UsualKind, { title: string; field?: string; note: string }> = {
-  errors: { title: "Errors", field: "Above (%)", note: `Of the requests in 5 min, if at least ${FAILURES_MIN} fail.` },
-  latency: { title: "Latency", field: "p95 above (ms)", note: "For 5 min in a row." },
-  traffic: { title: "No traffic", field: "For (min)", note: "It keeps firing until requests return." },
+const TEXTS: Record<UsualKind, { title: string; note: string }> = {
+  errors: { title: "Errors", note: `Of the requests in 5 min, if at least ${FAILURES_MIN} fail.` },
+  latency: { title: "Latency", note: "For 5 min in a row." },
+  traffic: { title: "No traffic", note: "It keeps firing until requests return." },
   anomaly: { title: "Anomaly", note: "Errors, latency or calls differ clearly from the time before." },
 };
 
@@ -65,6 +66,8 @@ interface Situation {
   latest: Partial<Record<UsualKind, string>>;
   hasStatistics: boolean;
   existing: UsualKind[];
+  /** Those of them that were made in the console. */
+  saved: Partial<Record<UsualKind, SavedRule>>;
   asksForDestination: boolean;
 }
 
@@ -87,7 +90,12 @@ function loadSituation(service: string): Query<Situation> {
     const ratios = extremes(errors, ">");
     const seconds = hasStatistics || !scannedMs ? extremes(latency, ">") : [scannedMs / SECOND];
     const names = new Set(groups.flatMap(({ rules }) => rules.map(({ name }) => name)));
+    const saved = USUAL_KINDS.flatMap((kind) => {
+      const group = groups.find((group) => isEditable(group) && group.name === usualName(kind, service));
+      return group?.rules.map((rule) => [kind, { rule, version: group.version }]) ?? [];
+    });
     return {
+      saved: Object.fromEntries(saved),
       thresholds: {
         errors: suggestErrorPercent(ratios),
         latency: suggestLatencyMs(seconds),
@@ -129,20 +137,27 @@ interface Choice {
 }
 
 function UsualAlertsForm({ service, situation, onClose }: DialogProps & { situation: Situation }) {
-  const { thresholds, existing, hasStatistics, asksForDestination } = situation;
+  const { thresholds, existing, saved, hasStatistics, asksForDestination } = situation;
   const [choices, setChoices] = useState(() =>
     USUAL_KINDS.map((kind): Choice => ({
       kind,
       isChecked: !existing.includes(kind),
-      threshold: `${thresholds[kind]}`,
+      threshold: `${savedThreshold(saved[kind]) ?? thresholds[kind]}`,
     })),
   );
   const [url, setUrl] = useState("");
+  // The form can be submitted again if its URL fails, and its own saves must not count as conflicts.
+  const written = useRef(new Set<UsualKind>());
 
   async function submit() {
     const chosen = choices.filter(({ isChecked }) => isChecked);
     if (chosen.length === 0) throw new Error("Select at least one alert.");
-    for (const choice of chosen) await saveAlert(service, choice);
+    for (const { kind, threshold } of chosen) {
+      const previous = saved[kind];
+      const version = written.current.has(kind) ? undefined : previous?.version;
+      await saveUsualAlert({ kind, service, threshold: Number(threshold) }, previous && { ...previous, version });
+      written.current.add(kind);
+    }
     const outcome =
       url.trim() &&
       (await addDestination(url).catch((error: Error) => {
@@ -177,12 +192,8 @@ function UsualAlertsForm({ service, situation, onClose }: DialogProps & { situat
   );
 }
 
-function saveAlert(service: string, { kind, threshold }: Choice): Promise<void> {
-  const { severity, summary, unit, ...rule } = usualRule(kind, service, Number(threshold));
-  const labels = { severity, service_name: templateText(service) };
-  const hasSymptom = kind === "errors" || kind === "latency";
-  const annotations = { summary, ...(unit && { unit }), ...(hasSymptom && { symptom: kind }) };
-  return putRule(usualName(kind, service), { language: "promql", ...rule, labels, annotations }, true);
+function savedThreshold(saved?: SavedRule): number | undefined {
+  return saved && parseUsualRule(saved.rule)?.threshold;
 }
 
 /** Keeps the destination only if it accepts a test message, and returns the server's account of that. */
@@ -203,9 +214,9 @@ interface ChoiceRowProps {
   onChange(choice: Choice): void;
 }
 
-function ChoiceRow({ choice, situation: { latest, existing }, onChange }: ChoiceRowProps) {
+function ChoiceRow({ choice, situation: { latest, existing, saved }, onChange }: ChoiceRowProps) {
   const { kind, isChecked, threshold } = choice;
-  const { title, field, note } = TEXTS[kind];
+  const { title, note } = TEXTS[kind];
   return (
     <div class="usual-alert" role="group" aria-label={title}>
       <div>
@@ -216,24 +227,21 @@ function ChoiceRow({ choice, situation: { latest, existing }, onChange }: Choice
         />
         <small>
           {note} {latest[kind] && `Latest: ${latest[kind]}. `}
-          {existing.includes(kind) && <strong>It exists; select it to replace it.</strong>}
+          {existing.includes(kind) && (
+            <strong>
+              {savedThreshold(saved[kind]) === undefined
+                ? "It exists with another query; select it to replace it."
+                : "It exists; select it to change it."}
+            </strong>
+          )}
         </small>
       </div>
-      {field && (
-        <label>
-          <small>{field}</small>
-          <input
-            type="number"
-            step="any"
-            min={kind === "traffic" ? 1 : 0}
-            max={kind === "errors" ? 100 : undefined}
-            required
-            disabled={!isChecked}
-            value={threshold}
-            onInput={(event) => onChange({ ...choice, threshold: event.currentTarget.value })}
-          />
-        </label>
-      )}
+      <UsualThreshold
+        kind={kind}
+        value={threshold}
+        isDisabled={!isChecked}
+        onChange={(threshold) => onChange({ ...choice, threshold })}
+      />
     </div>
   );
 }

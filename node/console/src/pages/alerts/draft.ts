@@ -6,6 +6,7 @@ import {
   isRateOrCount,
   parseExpression,
   templateText,
+  unselectSeries,
   withoutGroups,
   type Condition,
 } from "../../model/alert";
@@ -13,7 +14,7 @@ import { shortenName } from "../../model/board";
 import type { Labels } from "../../model/series";
 import { durationLiteral, selectedService, type Source } from "../../model/source";
 import { MINUTE, parseDuration, SECOND } from "../../model/time";
-import { formatUnit, PER_SECOND } from "../../model/units";
+import { PER_SECOND } from "../../model/units";
 import type { ChartSubject } from "../../state/dialog";
 
 const WINDOW_DEFAULT = 5 * MINUTE;
@@ -22,6 +23,8 @@ const SUMMARY_PREFIX = "The value is ";
 export interface Draft {
   name: string;
   source: Source;
+  /** The query of the source, restricted to one series; empty for all. */
+  seriesQuery: string;
   unit: string;
   operator: Condition["operator"];
   /** Applies only to an alert below a threshold. */
@@ -43,6 +46,7 @@ export function draftFromChart(chart: ChartSubject): Draft {
   return {
     name: shortenName(service && !title.includes(service) ? `${title} of ${service}` : title),
     source,
+    seriesQuery: "",
     unit,
     operator: ">",
     isGapZero: isRateOrCount(source),
@@ -59,12 +63,13 @@ export function draftFromRule({ name, language, query, range, duration = 0, labe
   const parsed = parseExpression(language, query);
   if (!parsed) return undefined;
   const { operator, threshold } = parsed;
-  const source = { language, query: parsed.query };
+  const source = { language, query: unselectSeries({ language, query: parsed.query }) };
   const window = range ? range * SECOND : windowOf(source.query);
   const unit = annotations.unit ?? "";
   return {
     name,
     source,
+    seriesQuery: source.query === parsed.query ? "" : parsed.query,
     unit,
     operator,
     threshold,
@@ -96,7 +101,6 @@ export function countsGapAsZero(draft: Draft): boolean {
 /** `query` is that of the draft, with its window and selected series. */
 export function toRule(draft: Draft, query: string, threshold: number): RuleDefinition {
   const { source, operator, unit, labels, annotations } = draft;
-  const limit = `${operator === ">" ? "above" : "below"} ${formatUnit(threshold, unit)}`.replaceAll("{", "");
   const isGenerated = annotations.summary?.startsWith(SUMMARY_PREFIX) ?? true;
   return {
     language: source.language,
@@ -106,18 +110,31 @@ export function toRule(draft: Draft, query: string, threshold: number): RuleDefi
     labels,
     annotations: {
       ...annotations,
-      ...(isGenerated && { summary: `${SUMMARY_PREFIX}${valueTemplate(unit)}, ${limit}` }),
+      ...(isGenerated && { summary: summaryTemplate(unit, { operator, threshold }) }),
       ...(unit && { unit }),
     },
   };
 }
 
-export function valueTemplate(unit: string): string {
-  if (unit.endsWith(PER_SECOND)) return valueTemplate(unit.slice(0, -PER_SECOND.length)) + PER_SECOND;
-  if (unit === "seconds") return "{{ humanizeDuration $value }}";
-  if (unit === "ratio") return "{{ humanizePercentage $value }}";
-  if (unit === "bytes") return "{{ humanize1024 $value }}B";
-  return `{{ if lt $value 1000.0 }}{{ printf "%.3g" $value }}{{ else }}{{ humanize $value }}{{ end }} ${unit.replaceAll("{", "")}`.trimEnd();
+/** The functions of templates that format a value of a unit, each with four digits. */
+const FORMATS = new Map(
+  Object.entries({ seconds: "humanizeDuration", ratio: "humanizePercentage", bytes: "humanize1024" }),
+);
+
+/** Rounds the value and the threshold alike, and omits a value that would then look like the threshold. */
+export function summaryTemplate(unit: string, { operator, threshold }: Condition): string {
+  const base = unit.endsWith(PER_SECOND) ? unit.slice(0, -PER_SECOND.length) : unit;
+  const format = FORMATS.get(base);
+  const symbol = format ? (base === "bytes" ? "B" : "") : base && ` ${base.replaceAll("{", "")}`;
+  // `humanize` would write 0.4 as 400m, and `printf` 10,000 as 1e+04.
+  const plain = (number: string) =>
+    `{{ if and (gt ${number} -1.0) (lt ${number} 1.0) }}{{ printf "%.4g" ${number} }}{{ else }}{{ humanize ${number} }}{{ end }}`;
+  const text = (number: string) =>
+    (format ? `{{ ${format} ${number} }}` : plain(number)) + symbol + unit.slice(base.length);
+  const limit = threshold.toExponential();
+  const [roundedValue, roundedLimit] = ["$value", limit].map((number) => `(${format ?? "humanize"} ${number})`);
+  const value = `{{ if eq ${roundedValue} ${roundedLimit} }}just{{ else }}${text("$value")},{{ end }}`;
+  return `${SUMMARY_PREFIX}${value} ${operator === ">" ? "above" : "below"} ${text(limit)}`;
 }
 
 export type Scale = [symbol: string, factor: number];

@@ -5,10 +5,11 @@ import { Badge } from "../../components/display";
 import { Icon } from "../../components/Icon";
 import { Empty, Notice } from "../../components/states";
 import { plural } from "../../model/format";
+import { viewLink } from "../../state/router";
 import { currentWords } from "../../state/search";
 import { currentColumns } from "./columns";
 import { LogTable } from "./LogTable";
-import { useTail } from "./useTail";
+import { LINES_MAX, useTail } from "./useTail";
 
 export function LiveTail({ query }: { query: string }) {
   const { tail, isOpen, failure } = useTail(query);
@@ -19,8 +20,14 @@ export function LiveTail({ query }: { query: string }) {
 
   const shown = useRef(tail);
   const isHeld = isPaused || openId !== "" || (isReading && shown.current.lines.length > 0);
-  if (!isHeld) shown.current = tail;
-  const { lines, received, hasGap } = shown.current;
+  // These lines were evicted before they were ever shown.
+  const unseen = useRef(0);
+  if (!isHeld) {
+    unseen.current += Math.max(0, tail.received - shown.current.received - LINES_MAX);
+    shown.current = tail;
+  }
+  const { lines, received, incomplete } = shown.current;
+  const skipped = shown.current.skipped + unseen.current;
 
   function resume(event: { currentTarget: HTMLElement }) {
     event.currentTarget.focus();
@@ -51,9 +58,13 @@ export function LiveTail({ query }: { query: string }) {
           </button>
         </div>
       </div>
-      {hasGap && (
+      {(skipped > 0 || incomplete) && (
         <Notice tone="warning">
-          The tail skipped lines, because they arrived too fast or a shard was unavailable.
+          <p>
+            {skipped > 0 && `The tail skipped ${plural(skipped, "line")}. `}
+            {incomplete && `The tail is incomplete: ${incomplete}. `}
+            <a href={viewLink({ tab: "" })}>Search the stored lines</a>
+          </p>
         </Notice>
       )}
       <div ref={list} class="scroll live-tail">

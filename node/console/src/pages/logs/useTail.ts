@@ -1,23 +1,25 @@
 // Keeps the newest lines of a live tail, and reconnects when the connection ends.
 import { useEffect, useState } from "preact/hooks";
 import { get, PROBE_PATH } from "../../api/http";
-import { tailLogs, type LogLine } from "../../api/logs";
+import { tailLogs, type LogLine, type TailMessage } from "../../api/logs";
 import { SECOND } from "../../model/time";
 import { useQuery } from "../../state/useQuery";
 
-const LINES_MAX = 500;
+export const LINES_MAX = 500;
 const RETRY_DELAY_MAX = 30 * SECOND;
 
 export interface Tail {
-  /** The newest first. */
+  /** The latest arrival first, so that a late line is seen too. */
   lines: LogLine[];
   /** Also counts the lines that were evicted. */
   received: number;
-  hasGap: boolean;
+  skipped: number;
+  /** The latest reason why an unknown number of lines may be missing. */
+  incomplete?: string;
 }
 
 export function useTail(query: string) {
-  const [tail, setTail] = useState<Tail>({ lines: [], received: 0, hasGap: false });
+  const [tail, setTail] = useState<Tail>({ lines: [], received: 0, skipped: 0 });
   const [connection, setConnection] = useState<{ isOpen: boolean; failure?: string }>({ isOpen: false });
 
   // A WebSocket hides the status 401. An ordinary request leads to the sign-in form if the token has expired.
@@ -26,18 +28,16 @@ export function useTail(query: string) {
   useEffect(() => {
     let retryDelay = SECOND;
     let timer: number | undefined;
+    let position = "";
     let stop = connect();
 
     function connect() {
-      let messages = 0;
-      return tailLogs(query, LINES_MAX, {
-        onOpen() {
+      return tailLogs(query, LINES_MAX, position, {
+        onMessage(message) {
           retryDelay = SECOND;
+          position = message.position;
           setConnection({ isOpen: true });
-        },
-        onLines(lines, hasGap) {
-          const merge = messages++ === 0 ? restart : append;
-          setTail((tail) => merge(tail, lines, hasGap));
+          setTail((tail) => append(tail, message));
         },
         onClose(reason) {
           setConnection({ isOpen: false, failure: reason || "the connection failed" });
@@ -55,20 +55,13 @@ export function useTail(query: string) {
   return { tail, ...connection };
 }
 
-/** The first message of a connection has the newest lines, some of which an earlier connection has delivered. */
-function restart(tail: Tail, lines: LogLine[], hasGap: boolean): Tail {
-  const identity = ({ unixNano, text }: LogLine) => `${unixNano} ${text}`;
-  const known = new Set(tail.lines.map(identity));
-  const unseen = lines.filter((line) => !known.has(identity(line)));
-  return append(tail, unseen, hasGap);
-}
-
-function append(tail: Tail, lines: LogLine[], hasGap: boolean): Tail {
+function append(tail: Tail, { lines, skipped, incomplete }: TailMessage): Tail {
   // The ids of different messages can collide.
   const numbered = lines.map((line) => ({ ...line, id: `${line.id}-${tail.received}` }));
   return {
-    lines: [...numbered, ...tail.lines].sort((a, b) => Number(b.unixNano - a.unixNano)).slice(0, LINES_MAX),
+    lines: [...numbered, ...tail.lines].slice(0, LINES_MAX),
     received: tail.received + lines.length,
-    hasGap: tail.hasGap || hasGap,
+    skipped: tail.skipped + skipped,
+    incomplete: incomplete ?? tail.incomplete,
   };
 }

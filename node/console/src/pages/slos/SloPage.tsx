@@ -3,11 +3,11 @@ import { useState } from "preact/hooks";
 import { all } from "../../api/http";
 import {
   allowedRatio,
-  budgetEvents,
   budgetLeft,
   burnHistory,
   deleteSlo,
   isEditable,
+  periodEvents,
   type Slo,
   type SloStatus,
 } from "../../api/slos";
@@ -31,6 +31,7 @@ import { navigate, now, pageLink, viewLink } from "../../state/router";
 import { useQuery, type QueryState } from "../../state/useQuery";
 import { BudgetLeft, formatShare, StateBadge } from "./cells";
 import { describe, periodOf } from "./draft";
+import { NoErrorSeries, UnstoredStatistics } from "./notes";
 import { SloDialog } from "./SloDialog";
 
 const CHART_PIXELS = 180;
@@ -97,7 +98,7 @@ function Details({ status }: { status: SloStatus }) {
   const { slo, error, period_seconds } = status;
   const budget = useQuery(budgetLeft(status, now.value));
   const history = useQuery(
-    all(burnHistory(status, range.value), budgetEvents(status, Math.min(range.value.end, now.value))),
+    all(burnHistory(status, range.value), periodEvents(status, Math.min(range.value.end, now.value))),
   );
   const achieved = (left: number) => `${Number((100 * (1 - (1 - left) * allowedRatio(slo))).toFixed(4))}%`;
   const totals = {
@@ -109,15 +110,17 @@ function Details({ status }: { status: SloStatus }) {
   return (
     <div class="stack">
       {error && <Notice tone="bad">Its alerts may be missing or outdated: {error}</Notice>}
+      <UnstoredStatistics statuses={[status]} />
+      <NoErrorSeries status={status} />
       <Stats items={totals} />
       <Result of={history}>
-        {([{ errorRatio, badEvents }, allowedEvents]) => (
+        {([{ errorRatio, badEvents }, events]) => (
           <div class="stack">
             <Panel title="Error ratio" note="Above the allowed ratio, the budget would not last" actions={wholePeriod}>
               <RatioChart matrix={errorRatio} allowed={allowedRatio(slo)} />
             </Panel>
             <Panel title="What burned the budget" note="Bad events in the selected time range">
-              <Burn slo={slo} badEvents={badEvents} allowedEvents={allowedEvents} />
+              <Burn slo={slo} badEvents={badEvents} allowedEvents={events * allowedRatio(slo)} />
             </Panel>
           </div>
         )}

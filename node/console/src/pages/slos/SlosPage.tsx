@@ -12,6 +12,7 @@ import { POLL_INTERVAL } from "../alerts/cells";
 import { NoDestination } from "../alerts/NoDestination";
 import { BudgetLeft, StateBadge } from "./cells";
 import { describe } from "./draft";
+import { NoErrorSeries, UnstoredStatistics } from "./notes";
 import { AddSloButton } from "./SloDialog";
 import { SloPage } from "./SloPage";
 
@@ -37,6 +38,7 @@ export function SlosPage() {
   return (
     <Page title="SLOs" actions={<AddSloButton />}>
       {Boolean(result.data?.length) && <NoDestination />}
+      <UnstoredStatistics statuses={result.data ?? []} />
       <section class="panel" aria-label="SLOs">
         <Result of={result}>
           {(rows) => <Table name="SLOs" columns={COLUMNS} rows={rows} pageSize={25} empty={empty} />}
@@ -46,7 +48,8 @@ export function SlosPage() {
   );
 }
 
-function Description({ slo, error }: SloStatus) {
+function Description(status: SloStatus) {
+  const { slo, error } = status;
   return (
     <>
       <a href={pageLink("slos", { name: slo.name })}>
@@ -54,6 +57,7 @@ function Description({ slo, error }: SloStatus) {
       </a>
       <p class="muted">{describe(slo)}</p>
       {error && <p class="bad">{error}</p>}
+      <NoErrorSeries key={slo.name} status={status} />
     </>
   );
 }

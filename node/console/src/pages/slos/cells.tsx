@@ -4,7 +4,8 @@ import { Badge } from "../../components/display";
 import { ABSENT, formatCount, formatPercent } from "../../model/format";
 import type { QueryState } from "../../state/useQuery";
 
-export function StateBadge({ firing, error }: SloStatus) {
+export function StateBadge({ firing, error, is_waiting }: SloStatus) {
+  if (is_waiting) return <Badge>waiting</Badge>;
   if (firing.includes("critical")) return <Badge tone="bad">fast burn</Badge>;
   if (firing.length > 0) return <Badge tone="warning">slow burn</Badge>;
   return error ? <Badge tone="bad">failing</Badge> : <Badge>not firing</Badge>;
