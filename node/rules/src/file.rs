@@ -20,12 +20,6 @@ use crate::slo::Objective;
 const INTERVAL_MS_MIN: i64 = 1000;
 const TRACEQL_RANGE_MS: i64 = 300_000;
 
-/// A valid file.
-#[derive(Debug)]
-pub struct RuleFile {
-    pub groups: Vec<Group>,
-}
-
 /// An error in a file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Diagnostic {
@@ -45,7 +39,7 @@ impl Diagnostic {
 ///
 /// # Errors
 /// The first error in the YAML syntax or structure, or else all invalid values, sorted by line.
-pub fn parse(text: &str, language: Option<Language>) -> Result<RuleFile, Vec<Diagnostic>> {
+pub fn parse(text: &str, language: Option<Language>) -> Result<Vec<Group>, Vec<Diagnostic>> {
     let mut options = Options::default();
     // One anchor with common labels may serve hundreds of rules. The other limits on aliases remain.
     options.budget.iter_mut().for_each(|budget| budget.enforce_alias_anchor_ratio = false);
@@ -65,7 +59,7 @@ pub fn parse(text: &str, language: Option<Language>) -> Result<RuleFile, Vec<Dia
     groups.extend(slos.iter().filter_map(|node| validator.slo(node)));
     let mut errors = validator.errors;
     errors.sort_by_key(|error| error.line);
-    if errors.is_empty() { Ok(RuleFile { groups }) } else { Err(errors) }
+    if errors.is_empty() { Ok(groups) } else { Err(errors) }
 }
 
 /// Concatenates the groups of all documents. If several Kubernetes manifests have a group of the same name, each gets the
@@ -461,10 +455,10 @@ mod tests {
         let text =
             [HEAD, first, &"  - {<<: *base, alert: B}\n".repeat(500), "  labels: {tier: x, zone: a}\n"]
                 .concat();
-        let rule = parse(&text, None).unwrap().groups[0].rules[500].clone();
+        let rule = parse(&text, None).unwrap()[0].rules[500].clone();
         assert_eq!((&*rule.name, &*rule.expression), ("B", "1"));
         assert_eq!(Vec::from_iter(rule.labels.values()), ["yes", "99.90", "", "010", "a"]);
-        assert!(parse("# no rules yet\n", None).unwrap().groups.is_empty());
+        assert!(parse("# no rules yet\n", None).unwrap().is_empty());
     }
 
     #[test]
@@ -474,7 +468,7 @@ mod tests {
                 "---\napiVersion: v\nkind: PrometheusRule\nmetadata: {{}}\nspec:\n  groups: [{{name: {name}}}]\n"
             )
         };
-        assert_eq!(parse(&["a", "b"].map(document).concat(), None).unwrap().groups.len(), 2);
+        assert_eq!(parse(&["a", "b"].map(document).concat(), None).unwrap().len(), 2);
     }
 
     #[test]
@@ -482,7 +476,7 @@ mod tests {
         let text = "kind: List\nitems:
 - {metadata: {name: a, namespace: shop, uid: x}, spec: {groups: [{name: g}, {name: h}]}}
 - {metadata: {name: b}, spec: {groups: [{name: g}]}, status: {}}";
-        let groups = parse(text, None).unwrap().groups;
+        let groups = parse(text, None).unwrap();
         assert_eq!(Vec::from_iter(groups.iter().map(|group| &group.name)), ["shop/a/g", "h", "b/g"]);
         assert!(parse(&text.replace("name: h", "name: g"), None).unwrap_err()[0].message.contains("unique"));
     }
@@ -500,8 +494,8 @@ mod tests {
             ("rate({app=`a`}[1m])\n    language: logql\n  language: promql", None, LogQl),
             ("rate({app=`a`}[1m])\n  language: logql", Some(PromQl), LogQl),
         ] {
-            let file = parse(&format!("{HEAD}  - alert: A\n    expr: {expression}\n"), given).unwrap();
-            assert_eq!(file.groups[0].rules[0].language, expected, "{expression}");
+            let groups = parse(&format!("{HEAD}  - alert: A\n    expr: {expression}\n"), given).unwrap();
+            assert_eq!(groups[0].rules[0].language, expected, "{expression}");
         }
     }
 }

@@ -153,7 +153,7 @@ mod tests {
             "annotations":{}}]}]"#;
         let source =
             "groups: [{name: g, interval: 5s, rules: [{alert: A, expr: up, for: 1m, labels: {a: b}}]}]";
-        let groups = crate::parse(source, None).unwrap().groups;
+        let groups = crate::parse(source, None).unwrap();
         assert_eq!(decode(&zstd::bulk::compress(stored.as_bytes(), 1).unwrap()).unwrap(), groups);
         assert_eq!(decode(&encode(&groups)).unwrap(), groups);
     }

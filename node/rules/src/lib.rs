@@ -25,7 +25,7 @@ pub mod notification;
 pub use anomalies::{ANOMALY_EXPRESSION, ANOMALY_METRIC, anomaly_group};
 pub use erasure::{Erasure, Erasures};
 pub use evaluate::{Answer, Backend, Evaluator, External, Query, Vector, incomplete_metrics};
-pub use file::{Diagnostic, RuleFile, parse};
+pub use file::{Diagnostic, parse};
 pub use group::{Group, Language, Rule, RuleKey, RuleKind, decode, encode, set_load_times};
 pub use health::{Check, Finding, HEALTH_GROUPS, HEALTH_LABEL, alert_storms, failing_rules, health_groups};
 pub use history::{PastEpisode, history_selectors, past_episodes};

@@ -257,8 +257,8 @@ mod tests {
     use crate::parse;
 
     fn expressions(fields: &str) -> Vec<String> {
-        let file = parse(&format!("slos: [{{name: checkout, {fields}}}]"), None).unwrap();
-        file.groups[0].rules.iter().map(|rule| rule.expression.clone()).collect()
+        let groups = parse(&format!("slos: [{{name: checkout, {fields}}}]"), None).unwrap();
+        groups[0].rules.iter().map(|rule| rule.expression.clone()).collect()
     }
 
     #[test]

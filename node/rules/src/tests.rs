@@ -124,7 +124,7 @@ struct World {
 }
 
 fn group(rules: &str) -> Group {
-    parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().groups.remove(0)
+    parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().remove(0)
 }
 
 impl World {

@@ -177,17 +177,17 @@ fn compile(
     let mut errors = Vec::new();
     for NewFile { name, text, previous } in files {
         match oteld_rules::parse(&text, language) {
-            Ok(mut file) => {
+            Ok(mut groups) => {
                 let previous = previous.and_then(|content| oteld_rules::decode(&content).ok());
-                oteld_rules::set_load_times(&mut file.groups, &previous.unwrap_or_default(), now_ms);
-                for group in file.groups.iter().filter(|group| !group.source_tenants.is_empty()) {
+                oteld_rules::set_load_times(&mut groups, &previous.unwrap_or_default(), now_ms);
+                for group in groups.iter().filter(|group| !group.source_tenants.is_empty()) {
                     let Err(problem) = parse_tenants(group.source_tenants.iter().map(String::as_str)) else {
                         continue;
                     };
                     errors
                         .push(format!("{name}: group {:?}: invalid `source_tenants`: {problem}", group.name));
                 }
-                compiled.insert(name, Some(oteld_rules::encode(&file.groups).into()));
+                compiled.insert(name, Some(oteld_rules::encode(&groups).into()));
             }
             Err(diagnostics) => errors.extend(diagnostics.iter().map(|diagnostic| diagnostic.in_file(&name))),
         }
@@ -210,7 +210,7 @@ mod tests {
             (Language::TraceQl, r#"{ any(event:name = "retry") } | rate()"#, false),
         ] {
             let text = json!({ "groups": [{ "name": "g", "rules": [{ "alert": "A", "expr": expr }] }] });
-            let groups = oteld_rules::parse(&text.to_string(), Some(language)).unwrap().groups;
+            let groups = oteld_rules::parse(&text.to_string(), Some(language)).unwrap();
             let files = [("a.yaml".to_owned(), Some(oteld_rules::encode(&groups).into()))].into();
             let check = |feature_level| {
                 check_features(&files, &ClusterState { feature_level, ..ClusterState::default() })

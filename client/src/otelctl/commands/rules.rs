@@ -227,13 +227,12 @@ fn find_files(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
 fn validate_file(argument: &Path, path: PathBuf, language: Option<Language>) -> anyhow::Result<ValidFile> {
     let text = read(&path)?;
     let shown = path.display().to_string();
-    let file = oteld_rules::parse(&text, language).map_err(|errors| {
+    let groups = oteld_rules::parse(&text, language).map_err(|errors| {
         anyhow!(Vec::from_iter(errors.iter().map(|error| error.in_file(&shown))).join("\n"))
     })?;
     let base = argument.parent().filter(|_| argument == path).unwrap_or(argument);
     let name = path.strip_prefix(base).unwrap_or(&path).display().to_string();
-    let count =
-        |kind| file.groups.iter().flat_map(|group| &group.rules).filter(|rule| rule.kind == kind).count();
+    let count = |kind| groups.iter().flat_map(|group| &group.rules).filter(|rule| rule.kind == kind).count();
     Ok(ValidFile {
         path,
         name,

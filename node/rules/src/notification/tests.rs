@@ -81,9 +81,9 @@ impl Front {
 
 impl Tenant {
     fn new(options: DeliveryOptions) -> Self {
-        let file = crate::parse("groups: [{name: g, rules: [{alert: Down, expr: down}]}]", None).unwrap();
+        let groups = crate::parse("groups: [{name: g, rules: [{alert: Down, expr: down}]}]", None).unwrap();
         let policy = Policy { routes: [("team".to_owned(), route(0, options))].into(), ..Policy::default() };
-        Tenant { now_ms: 0, rule: file.groups[0].rules[0].clone(), state: RuleState::default(), policy }
+        Tenant { now_ms: 0, rule: groups[0].rules[0].clone(), state: RuleState::default(), policy }
     }
 
     fn route(&self) -> &Route {

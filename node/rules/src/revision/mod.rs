@@ -11,7 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use oteld_query::promql::{Labels, MatchOp, Matcher, MatrixSeries, Sample, Timeline};
+use oteld_query::promql::{Labels, MARGIN_MS, MatchOp, Matcher, MatrixSeries, Sample, Timeline};
 use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::evaluate::{Backend, External, Query, Tick};
@@ -23,8 +23,6 @@ use crate::state::{Alert, GroupState, is_outage};
 pub const REVISION_PAUSE_MS_MAX: i64 = 15 * 60_000;
 /// Rows with an older event time cause no revision. It covers those that were two hours late at any time of the last pause.
 pub const LATENESS_MS_MAX: i64 = 2 * 3_600_000 + REVISION_PAUSE_MS_MAX;
-/// A point can change the meaning of those up to this long before it (`docs/metrics-model.md`).
-const POINT_REACH_MS: i64 = 450_000;
 /// Bounds the memory of a result.
 const STEPS_PER_QUERY: usize = 150;
 
@@ -92,7 +90,7 @@ impl Backlog {
     /// Returns the query time from which to revise, given the least and the greatest one.
     fn start_ms(&self, language: Language, floor_ms: i64, last_ms: i64) -> i64 {
         let is_due = self.from_ms <= last_ms || self.changed_ms.is_some_and(|time_ms| time_ms <= last_ms);
-        let reach_ms = if language == Language::PromQl { POINT_REACH_MS } else { 0 };
+        let reach_ms = if language == Language::PromQl { MARGIN_MS } else { 0 };
         match self.changed_ms.filter(|_| is_due) {
             _ if floor_ms < self.floor_ms => floor_ms,
             Some(changed_ms) => self.from_ms.min(changed_ms - reach_ms).max(floor_ms),
@@ -144,7 +142,7 @@ impl<B: History> Reviser<B> {
             let start_ms = backlog.start_ms(rule.language, floor_ms, tick.query_ms);
             // Results must outlive their rows, so a step leaves half of a short retention for the range of its query.
             let retained_ms = i64::midpoint(self.backend.expired_ms(rule, group), tick.query_ms);
-            let oldest_ms = retained_ms.max(tick.query_ms - LATENESS_MS_MAX - POINT_REACH_MS);
+            let oldest_ms = retained_ms.max(tick.query_ms - LATENESS_MS_MAX - MARGIN_MS);
             let steps = schedule.steps(start_ms.max(oldest_ms), tick.query_ms);
             if steps.steps() == 0 {
                 continue;

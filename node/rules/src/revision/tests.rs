@@ -194,7 +194,7 @@ impl World {
         let rules = format!(
             "{{record: sum, expr: errors}}, {{alert: A, expr: errors, for: {wait}m}}, {{record: sum, expr: others}}"
         );
-        let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().groups;
+        let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap();
         set_load_times(&mut groups, &[], START_MS);
         World {
             storage: Shared::default(),
@@ -401,7 +401,7 @@ fn step_that_cannot_be_evaluated_is_reported() {
 #[test]
 fn only_a_change_of_meaning_renews_the_load_time() {
     let load = |rules: &str, previous: &[Group], now_ms| {
-        let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap().groups;
+        let mut groups = parse(&format!("groups: [{{name: g, rules: [{rules}]}}]"), None).unwrap();
         set_load_times(&mut groups, previous, now_ms);
         groups
     };

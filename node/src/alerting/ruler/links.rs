@@ -108,12 +108,12 @@ mod tests {
     #[test]
     fn graph_has_the_time_of_its_alert_and_the_step() {
         let source = "groups: [{name: g, rules: [{alert: A, expr: '{} | rate() > 1', range: 10m}]}]";
-        let file = oteld_rules::parse(source, Some(Language::TraceQl)).unwrap();
+        let groups = oteld_rules::parse(source, Some(Language::TraceQl)).unwrap();
         let links = Links { base: "http://oteld".to_owned(), tenant: String::new() };
         let parameters = |labels: &Labels, ended_at_ms| {
             let alert =
                 GraphedAlert { labels, annotations: &Labels::default(), started_at_ms: HOUR_MS, ended_at_ms };
-            let url = Url::parse(&links.graph(&file.groups[0].rules[0], &alert, 5 * HOUR_MS)?).unwrap();
+            let url = Url::parse(&links.graph(&groups[0].rules[0], &alert, 5 * HOUR_MS)?).unwrap();
             Some(BTreeMap::from_iter(url.query_pairs().into_owned()))
         };
         for (ended_at_ms, end) in [(None, "05:00"), (Some(2 * HOUR_MS), "02:30")] {
