@@ -31,7 +31,7 @@ def check_delivery(arguments, config):
         config = re.sub(r"url: .*", f"url: http://127.0.0.1:{webhook.server_port}", config)
         Path(work, "alertmanager.yaml").write_text(config)
         options = re.sub(r"=(/etc|/var/lib)?/alertmanager", f"={work}", " ".join(arguments))
-        servers.start("alertmanager", f"prometheus-alertmanager {options} --web.listen-address=127.0.0.1:{port}")
+        servers.start("alertmanager", f"alertmanager {options} --web.listen-address=127.0.0.1:{port}")
         url = f"http://127.0.0.1:{port}"
         wait_for("Alertmanager", lambda: urllib.request.urlopen(f"{url}/-/ready").status == 200, 60)
 

@@ -14,7 +14,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 BINARIES = Path(os.environ.pop("OTELD_BINARIES", "") or TARGET / "debug").resolve()
 START = time.monotonic()
 
-os.environ["PATH"] = f"{BINARIES}:{TARGET}/tools/kubernetes/bin:{TARGET}/tools/bin:{os.environ['PATH']}"
+os.environ["PATH"] = f"{BINARIES}:{TARGET}/tools/kubernetes/bin:{TARGET}/tools/alertmanager:{TARGET}/tools/bin:{os.environ['PATH']}"
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "*"
 
 

@@ -42,7 +42,7 @@ class Servers:
             "route": {"receiver": "test", "group_by": ["oteld_tenant"], "group_wait": "0s", "group_interval": "1s"},
             "receivers": [{"name": "test", "webhook_configs": [{"url": self.receiver_url, "send_resolved": True}]}],
         }
-        self.spawn("alertmanager", config, "prometheus-alertmanager", f"--web.listen-address={self.alertmanager}",
+        self.spawn("alertmanager", config, "alertmanager", f"--web.listen-address={self.alertmanager}",
                    "--cluster.listen-address=", f"--storage.path={self.work / 'alertmanager'}", "--config.file")
         self.processes["alertmanager"].wait("it is ready", lambda: Queries(self.alertmanager).text("/-/ready"))
 
