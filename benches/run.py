@@ -31,6 +31,7 @@ SUITES = (
     "tiering",
     "aggregates",
     "dashboards",
+    "rules",
     "analysis",
     "deletion",
     "migration",
