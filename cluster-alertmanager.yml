@@ -14,7 +14,7 @@ services:
   front-2: *front
 
   alertmanager:
-    image: quay.io/prometheus/alertmanager:v0.28.1
+    image: quay.io/prometheus/alertmanager:v0.35.1
     command:
       - --config.file=/etc/alertmanager/alertmanager.yaml
       - --storage.path=/alertmanager

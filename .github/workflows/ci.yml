@@ -28,6 +28,11 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 26
+      # For the Alertmanager of .ci/chart.
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: node/tests/stack/collector/go.mod
+          cache: false
       - uses: mamba-org/setup-micromamba@v2
       # The runner is not root, so .ci/run can neither install packages nor refresh the lists that .ci/dashboards needs.
       - name: Install system packages

@@ -137,7 +137,7 @@ alertmanager:
   secretName: ""
   # The URL at which users reach Alertmanager, for its own links.
   externalUrl: http://localhost:9093
-  image: quay.io/prometheus/alertmanager:v0.28.1
+  image: quay.io/prometheus/alertmanager:v0.35.1
   persistence:
     size: 1Gi
     storageClass: ""
