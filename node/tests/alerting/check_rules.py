@@ -131,7 +131,10 @@ class Scenario:
                 assert alert["annotations"]["summary"] == "flapping fails in the north", alert
                 url, query = alert["generatorURL"].split("?")
                 assert url == f"{EXTERNAL_URL}/ui/{page}", alert
-                assert dict(urllib.parse.parse_qsl(query)) == {"q": rule["query"], **parameters}, alert
+                linked = dict(urllib.parse.parse_qsl(query))
+                start, end = map(unix_ms, linked.pop("range").split("/"))
+                assert start < unix_ms(alert["startsAt"]) <= end, alert
+                assert linked == {"q": rule["query"], "rule": "true", **parameters}, alert
 
     def kill_owner(self):
         """after kill -9 of the evaluating front, alerts and the recorded series continue"""
