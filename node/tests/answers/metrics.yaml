@@ -56,7 +56,7 @@
       points: [{ start_ago: 300, ago: 270, value: 50 }, { start_ago: 270, ago: 240, value: 0 }, { start_ago: 240, ago: 210, value: 0 }]
   ask:
     - { promql: 'increase(one_total[5m])', is: { 'job=s,service_name=s': 1 } }
-    - { promql: 'round(increase(one_total[2m]), 0.01)', is: { 'job=s,service_name=s': 0.67 } }
+    - { promql: 'increase(one_total[2m])', is: { 'job=s,service_name=s': 1 } }
     - { promql: 'increase(late_total[5m])', is: { 'job=s,service_name=s': 1 } }
     - { promql: 'increase(burst_total[5m])', is: { 'job=s,service_name=s': 50 } }
 

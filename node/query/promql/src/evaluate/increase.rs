@@ -132,42 +132,53 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
     let from_ms = birth_ms
         .or_else(|| window.previous_time_ms())
         .or_else(|| times.get(1).map(|next_ms| times[0] - (next_ms - times[0])));
-    // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.
-    let cut_ms = from_ms.filter(|from_ms| *from_ms + 1 < window.start_ms);
-    let inside =
-        cut_ms.map_or(1.0, |from_ms| seconds(window.start_ms, times[0]) / seconds(from_ms, times[0]));
     let increments = window.increments();
     let amount = |at: usize| match increments {
         Some(increments) => increments[at],
         None if at == 0 || window.restarted(at) => values[at],
         None => values[at] - values[at - 1],
     };
-    let hidden = if kind.is_counter_function() { window.hidden_increase() } else { 0.0 };
-    let total = amount(0) * inside + (1..values.len()).map(amount).sum::<f64>() + hidden;
-
-    // Extrapolate past the last sample with the smaller of the last two slopes, so a single event is not
-    // inflated.
     let last = values.len() - 1;
-    let slope = |at: usize| {
-        let from_ms = if at == 0 { from_ms } else { Some(times[at - 1]) };
-        from_ms.map(|from_ms| amount(at) / seconds(from_ms, times[at]))
-    };
-    let before = match last {
-        0 if birth_ms.is_some() => Some(0.0),
-        0 => slope(0),
-        _ => slope(last - 1),
-    };
-    let interval = if last == 0 { from_ms } else { Some(times[last - 1]) };
+    let start_of = |at: usize| if at == 0 { from_ms } else { Some(times[at - 1]) };
+    let slope = |at: usize| start_of(at).map(|from_ms| amount(at) / seconds(from_ms, times[at]));
     let to_end = seconds(times[last], window.end_ms);
-    let goes_on =
-        to_end > 0.0 && interval.is_some_and(|from_ms| to_end < seconds(from_ms, times[last]) * 1.1);
-    let rest = match (slope(last), before) {
-        (Some(last), Some(before)) if goes_on && last.signum() == before.signum() => {
-            if last.abs() < before.abs() { last } else { before }
+    let is_running = start_of(last).is_some_and(|from_ms| to_end < seconds(from_ms, times[last]) * 1.1);
+
+    // The previous window has extrapolated only a steady rate into the first interval, so a burst in it counts here in full.
+    // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.
+    let first = match from_ms.filter(|from_ms| *from_ms + 1 < window.start_ms) {
+        None => amount(0),
+        Some(from_ms) => {
+            let next = if last > 0 { slope(1) } else { slope(0).filter(|_| is_running) };
+            let steady = steady_slope(slope(0), next);
+            if Some(steady) == slope(0) {
+                amount(0) * (seconds(window.start_ms, times[0]) / seconds(from_ms, times[0]))
+            } else {
+                amount(0) - steady * seconds(from_ms, window.start_ms)
+            }
+        }
+    };
+    let hidden = if kind.is_counter_function() { window.hidden_increase() } else { 0.0 };
+    let total = first + (1..values.len()).map(amount).sum::<f64>() + hidden;
+
+    // Extrapolate past the last sample.
+    let before = if last > 0 { slope(last - 1) } else { slope(0).filter(|_| birth_ms.is_none()) };
+    let rest = if to_end > 0.0 && is_running { steady_slope(slope(last), before) } else { 0.0 };
+    Some(total + rest * to_end)
+}
+
+/// Returns the smaller of the slopes of two adjacent intervals, so that a single event is neither inflated nor cut.
+fn steady_slope(own: Option<f64>, neighbour: Option<f64>) -> f64 {
+    match own.zip(neighbour) {
+        Some((own, neighbour)) if own.signum() == neighbour.signum() => {
+            if own.abs() < neighbour.abs() {
+                own
+            } else {
+                neighbour
+            }
         }
         _ => 0.0,
-    };
-    Some(total + rest * to_end)
+    }
 }
 
 /// Returns the factor that extrapolates the difference between the first and last samples to the window

@@ -119,9 +119,9 @@ fn a_single_event_counts_once_wherever_the_window_begins() {
     for seconds in [501.0, 510.0, 529.0, 533.0, 560.0, 600.0, 770.0] {
         assert_eq!(world.query("increase(one_total[5m])", seconds), "{} 1", "at {seconds}");
     }
-    assert_eq!(world.query("increase(one_total[2m])", 600.0), "{} 0.666666667");
+    assert_eq!(world.query("increase(one_total[2m])", 600.0), "{} 1");
     assert_eq!(world.query("increase(burst_total[5m])", 600.0), "{} 50");
-    assert_eq!(world.query("increase(burst_total[5m])", 610.0), "{} 33.333333333");
+    assert_eq!(world.query("increase(burst_total[5m])", 610.0), "{} 50");
     // A range query reads more points but returns the same values.
     let range = world.query_range("increase(one_total[5m])", 360, 610, 50);
     assert_eq!(range, "{} 1@510 1@560 1@610");

@@ -132,6 +132,25 @@ proptest! {
             prop_assert!(is_close(increase, Some(sum)), "{query}: {increase:?} instead of {sum}");
         }
     }
+
+    #[test]
+    fn adjacent_ranges_count_each_burst_once(
+        steady in prop_oneof![Just(0), 1..100_i32],
+        bursts in prop::collection::vec(prop_oneof![Just(0), 1..10_000_i32], 12),
+        offset in 0..300_i64,
+    ) {
+        // Every third minute from the eleventh on can have a burst.
+        let burst = |minute: usize| bursts.get(minute.wrapping_sub(10) / 3).filter(|_| minute % 3 == 1).copied();
+        let delta = |minute| {
+            let amount = f64::from(steady + burst(minute).unwrap_or(0));
+            Delta { seconds: 60, start: Start::PreviousPoint, amount, scale: 0 }
+        };
+        let (world, _) = store(&Vec::from_iter((0..60).map(delta)));
+        let ranges = (2..=10).map(|index| instant(&world, "increase(c_total[5m])", 300 * index + offset).unwrap());
+        let sum: f64 = ranges.sum();
+        let expected = f64::from(45 * steady + bursts.iter().sum::<i32>());
+        prop_assert!((sum - expected).abs() < 1e-6, "{sum} instead of {expected}");
+    }
 }
 
 #[test]
