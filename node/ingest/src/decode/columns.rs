@@ -113,7 +113,10 @@ impl Decoder<'_> {
         body: WireValue<'_>,
     ) -> Result<ValueCell, DecodeError> {
         match body {
-            WireValue::Borrowed(Scalar::Text(text)) => Ok(self.add_text(builder, text)?.into()),
+            WireValue::Borrowed(Scalar::Text(text)) => {
+                let redacted = self.redact_json("", text)?;
+                Ok(self.add_text(builder, redacted.as_deref().unwrap_or(text))?.into())
+            }
             WireValue::Borrowed(scalar) => Ok(builder.add_scalar(scalar)),
             WireValue::Owned(mut value) => {
                 self.redact_value(&mut value)?;

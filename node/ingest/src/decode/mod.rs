@@ -33,6 +33,7 @@ mod malformed;
 mod metrics;
 mod points;
 mod redact;
+mod redact_json;
 mod rejects;
 mod remote_write;
 mod series_key;

@@ -70,6 +70,9 @@ impl Decoder<'_> {
         let Some(redactor) = self.redactor else { return Ok(()) };
         match value {
             AnyValue::String(text) => {
+                if let Some(redacted) = self.redact_json(path, text)? {
+                    *text = self.string(&redacted)?;
+                }
                 if let Some(masked) = redactor.mask(text.as_bytes()) {
                     *text = self.string(&String::from_utf8_lossy(&masked))?;
                 }

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 
 use oteld_columnar::batch::SeriesCache;
 use oteld_columnar::model::{Attributes, LogRow, RequestId, Rows, Tenant, value_text};
+use oteld_env::Random;
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, DecodeError, PushFormat, decode_loki_push};
 use oteld_ingest::identity::{Attempt, Declaration};
 use oteld_types::policy::{HashKey, RedactionRules, Redactor};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const ARRIVAL: u64 = 1000;
 
@@ -158,7 +159,7 @@ fn rules_reach_the_entries_of_json_in_metadata() {
     let redactor = redactor.unwrap();
     for (value, expected) in [
         (json!({"name": "a", "password": "x"}), r#"{"name":"a"}"#),
-        (json!([{"card": {"number": 4}, "id": 7}]), r#"[{"card":{},"id":"7"}]"#),
+        (json!([{"card": {"number": 4}, "id": 7}]), r#"[{"card":{},"id":7}]"#),
         (json!(r#"{"password": "x"}"#), "{}"),
         (json!({"number": 4}), r#"{"number":4}"#),
         (json!("[not json"), "[not json"),
@@ -166,5 +167,77 @@ fn rules_reach_the_entries_of_json_in_metadata() {
         let stream = json!({"stream": {"job": "j"}, "values": [["1", "line", {"user": value}]]});
         let (rows, _) = streams(&stream.to_string(), Some(&redactor));
         assert_eq!(pairs(&rows[0].record.attributes), format!("user={expected}"));
+    }
+}
+
+fn json_redactor() -> Redactor {
+    let drop = ["password", "card.number"].map(str::to_owned).into();
+    let rules = RedactionRules { drop, hash: ["email".to_owned()].into(), ..RedactionRules::default() };
+    Redactor::new(&rules, HashKey([1; 16]), "t").unwrap()
+}
+
+fn redacted_line(line: &str) -> String {
+    let stream = json!({"stream": {"job": "j"}, "values": [["1", line]]});
+    value_text(&streams(&stream.to_string(), Some(&json_redactor())).0[0].record.body).into_owned()
+}
+
+#[test]
+fn json_line_keeps_its_text_beside_the_redacted_fields() {
+    for (line, expected) in [
+        (r#"{ "a": 1.50, "password": "x", "b": NaN }"#, r#"{ "a": 1.50, "b": NaN }"#),
+        (r#"{"pass\u0077ord":{"a":[1]},"a":"é"} trailer"#, r#"{"a":"é"} trailer"#),
+        (r#"{"log":"{\"password\":\"x\",\"a\":1}\n"}"#, r#"{"log":"{\"a\":1}\n"}"#),
+        (r#"{"password":"x","a":"cut of"#, r#"{"a":"cut of"#),
+        (r#"{"a":1,"password":"cut of"#, r#"{"a":1***"#),
+        (r#"{"email":"cut of"#, r#"{"email":***"#),
+        ("[2026-12-18] password", "[2026-12-18] password"),
+    ] {
+        assert_eq!(redacted_line(line), expected);
+    }
+    assert!(
+        !redacted_line(&format!("{}{{\"password\":\"secret\"}}", "[".repeat(100_000))).contains("secret")
+    );
+}
+
+#[test]
+fn json_lines_are_redacted_like_their_parsed_form() {
+    fn generate(random: &Random, depth: usize) -> Value {
+        let count = random.in_range(0..4);
+        let key = || ["password", "email", "card", "number", "a"][random.in_range(0..5) as usize].to_owned();
+        match random.in_range(if depth == 0 {
+            0..2
+        } else if depth < 4 {
+            0..5
+        } else {
+            2..5
+        }) {
+            0 => Value::Object((0..count).map(|_| (key(), generate(random, depth + 1))).collect()),
+            1 => (0..count).map(|_| generate(random, depth + 1)).collect(),
+            2 => json!(format!("a \"{count}\"")),
+            3 => json!(count),
+            _ => Value::Null,
+        }
+    }
+    fn model(value: Value, path: &str, is_hashed: bool) -> Value {
+        match value {
+            Value::Array(values) => values.into_iter().map(|value| model(value, path, is_hashed)).collect(),
+            Value::Object(_) if is_hashed => json!("***"),
+            Value::Object(members) => {
+                let kept = members
+                    .into_iter()
+                    .filter(|(key, _)| key != "password" && [path, key] != ["/card", "number"]);
+                kept.map(|(key, value)| (key.clone(), model(value, &format!("{path}/{key}"), key == "email")))
+                    .collect()
+            }
+            Value::String(text) if is_hashed => json!(json_redactor().hash(text.as_bytes())),
+            Value::Number(number) if is_hashed => json!(json_redactor().hash(number.to_string().as_bytes())),
+            other => other,
+        }
+    }
+    for seed in 0..300 {
+        let value = generate(&Random::from_seed(seed), 0);
+        let line = if seed % 2 == 0 { format!("{value}") } else { format!("{value:#}") };
+        let redacted: Value = serde_json::from_str(&redacted_line(&line)).unwrap();
+        assert_eq!(redacted, model(value, "", false), "{line}");
     }
 }

@@ -4,17 +4,12 @@
 use std::borrow::Cow;
 
 use chrono::DateTime;
-use oteld_columnar::model::{AnyValue, Attributes};
-use oteld_types::policy::MASK;
 
 use super::super::json::lexer::{Lexer, ParseError, Token};
 use super::super::rejects::Reason;
 use super::super::unknown::{Container, PUSH_REQUEST, PUSH_STREAM, UnknownField};
 use super::super::{DecodeError, Decoder, JsonError};
 use super::{Entry, Pairs, Push, PushedStream, labels};
-
-/// Deeper levels of a [`structure`] are masked.
-const DEPTH_MAX: usize = 32;
 
 pub(super) fn request(push: &mut Push<'_>, message: &[u8]) -> Result<(), DecodeError> {
     let text = push.decoder.utf8(message)?;
@@ -168,42 +163,6 @@ fn text<'m>(lexer: &mut Lexer<'m>) -> Result<Cow<'m, str>, DecodeError> {
         return lexer.raw_value().map(Cow::Borrowed).map_err(invalid);
     }
     Ok(if let Token::String(text) = lexer.value().map_err(invalid)? { text } else { "".into() })
-}
-
-/// Parses a JSON object or array for redaction, with its scalars as text. Returns `None` for any other `source`.
-pub(super) fn structure(decoder: &mut Decoder<'_>, source: &str) -> Result<Option<AnyValue>, DecodeError> {
-    let lexer = &mut Lexer::new(source);
-    if !matches!(lexer.peek(), Some(b'{' | b'[')) {
-        return Ok(None);
-    }
-    match nested(decoder, lexer, 0) {
-        Ok(value) => Ok(lexer.end().is_ok().then_some(value)),
-        Err(DecodeError::PushJson(_)) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-fn nested(decoder: &mut Decoder<'_>, lexer: &mut Lexer<'_>, depth: usize) -> Result<AnyValue, DecodeError> {
-    match lexer.peek() {
-        Some(b'{' | b'[') if depth == DEPTH_MAX => skip(lexer).map(|()| MASK.into()),
-        Some(b'{') => {
-            let mut entries = Vec::new();
-            members(lexer, |lexer, name| {
-                let entry = (decoder.string(&name)?, nested(decoder, lexer, depth + 1)?);
-                decoder.push(&mut entries, entry)
-            })?;
-            Ok(AnyValue::KeyValues(Attributes(entries)))
-        }
-        Some(b'[') => {
-            let mut values = Vec::new();
-            elements(lexer, |lexer, _| {
-                let value = nested(decoder, lexer, depth + 1)?;
-                decoder.push(&mut values, value)
-            })?;
-            Ok(AnyValue::Array(values))
-        }
-        _ => Ok(AnyValue::String(decoder.string(&text(lexer)?)?)),
-    }
 }
 
 /// Calls `read` with the name of each member of an object. It must consume the value.

@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use oteld_columnar::batch::WriteRows;
+use oteld_columnar::column::Scalar;
 use oteld_columnar::model::identity::stream_id;
 use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
 use oteld_columnar::page::LogCells;
@@ -139,7 +140,7 @@ impl Push<'_> {
             request: decoder.occurrence.id,
             ordinal: builder.row_count() as u32,
             time_unix_nano: entry.time_unix_nano,
-            body: decoder.add_text(builder, &entry.line)?.into(),
+            body: decoder.add_body(builder, WireValue::Borrowed(Scalar::Text(&entry.line)))?,
             // A content id does not keep the order within the request, so the arrival time must.
             arrival_unix_nano: decoder.occurrence.arrived_unix_nano + builder.row_count() as u64,
             ..LogCells::default()
@@ -186,23 +187,13 @@ fn hash_pairs(seed: u64, pairs: &Pairs<'_>) -> u64 {
     pairs.iter().fold(seed, |hash, (name, value)| hash_text(hash_text(hash, name), value))
 }
 
-/// Appends an attribute after redaction. Pushes have no maps, so clients send them as JSON. If a rule changes one, the
-/// result is stored as a map.
+/// Appends an attribute after redaction.
 fn add_attribute(
     decoder: &mut Decoder<'_>,
     to: &mut Attributes,
     key: &str,
     value: &str,
 ) -> Result<(), DecodeError> {
-    if decoder.redactor.is_some()
-        && let Some(original) = json::structure(decoder, value)?
-    {
-        let mut redacted = original.clone();
-        if decoder.redact_attribute(&[key], &mut redacted)? && redacted != original {
-            let key = decoder.string(key)?;
-            return decoder.push(&mut to.0, (key, redacted));
-        }
-    }
     let attribute = (decoder.string(key)?, AnyValue::String(decoder.string(value)?));
     decoder.push_attribute(to, attribute)
 }

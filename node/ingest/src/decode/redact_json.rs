@@ -1,0 +1,158 @@
+//! Applies the rules for keys to a string that is a JSON object or array, such as a structured log line.
+//!
+//! The rest of the text stays as it is. A line that is cut off or malformed is redacted as far as it is JSON.
+
+use std::fmt::Write;
+
+use oteld_types::policy::{KeyAction, MASK, Redactor};
+
+use super::json::lexer::{Lexer, ParseError, Token};
+use super::{DecodeError, Decoder};
+
+/// Deeper values are masked.
+const DEPTH_MAX: usize = 32;
+/// Longer paths are cut, which bounds the time for each entry.
+const PATH_BYTES_MAX: usize = 1024;
+
+impl Decoder<'_> {
+    /// Returns `None` if no rule changes `text`, which is the value at `path`.
+    #[inline]
+    pub(super) fn redact_json(&mut self, path: &str, text: &str) -> Result<Option<String>, DecodeError> {
+        let Some(redactor) = self.redactor else { return Ok(None) };
+        let redacted = redact(redactor, path, text, 0);
+        self.ticket.charge(redacted.as_ref().map_or(0, String::capacity))?;
+        Ok(redacted)
+    }
+}
+
+fn redact(redactor: &Redactor, path: &str, text: &str, depth: usize) -> Option<String> {
+    let mut lexer = Lexer::new(text);
+    if !matches!(lexer.peek(), Some(b'{' | b'[')) {
+        return None;
+    }
+    let path = path.to_owned();
+    let mut rewriter = Rewriter { redactor, text, lexer, path, output: String::new(), copied: 0 };
+    _ = rewriter.value(None, depth);
+    (rewriter.copied > 0).then(|| rewriter.output + &text[rewriter.copied..])
+}
+
+/// Copies a text while it replaces parts of it.
+struct Rewriter<'a> {
+    redactor: &'a Redactor,
+    text: &'a str,
+    lexer: Lexer<'a>,
+    /// The dotted path of the current value.
+    path: String,
+    /// The result for the first `copied` bytes of `text`.
+    output: String,
+    copied: usize,
+}
+
+impl Rewriter<'_> {
+    fn value(&mut self, action: Option<KeyAction>, depth: usize) -> Result<(), ParseError> {
+        let first = self.lexer.peek();
+        let start = self.lexer.position();
+        match (first, action) {
+            (Some(b'[' | b'{' | b'"'), _) if depth >= DEPTH_MAX => {
+                self.skip_and_replace(start, &quoted(MASK))
+            }
+            (Some(b'{'), Some(_)) => self.skip_and_replace(start, &quoted(MASK)),
+            (Some(b'{'), None) => self.members(depth),
+            (Some(b'['), _) => {
+                self.lexer.value()?;
+                let mut is_first = true;
+                while self.lexer.element(std::mem::take(&mut is_first))? {
+                    self.value(action, depth + 1)?;
+                }
+                Ok(())
+            }
+            (_, Some(_)) => self.hash(start),
+            (_, None) => {
+                // Shippers wrap the line of a program in a string.
+                if let Token::String(text) = self.lexer.value()?
+                    && let Some(redacted) = redact(self.redactor, &self.path, &text, depth + 1)
+                {
+                    self.replace(start, &quoted(&redacted));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// An entry matches by its own key or by its dotted path, as in a map.
+    fn members(&mut self, depth: usize) -> Result<(), ParseError> {
+        self.lexer.value()?;
+        let parent_len = self.path.len();
+        let mut is_first = true;
+        let mut has_kept = false;
+        loop {
+            self.lexer.peek();
+            let start = self.lexer.position();
+            let Some(name) = self.lexer.name(is_first)? else { break };
+            self.path.truncate(parent_len);
+            self.path.extend((parent_len > 0).then_some('.'));
+            self.path.push_str(&name[..name.floor_char_boundary(PATH_BYTES_MAX.saturating_sub(parent_len))]);
+            let action = [&*name, &self.path].into_iter().filter_map(|key| self.redactor.action(key)).min();
+            if action == Some(KeyAction::Drop) {
+                self.skip_and_replace(start, "")?;
+            } else {
+                if !has_kept && !is_first {
+                    // The comma has nothing left to separate.
+                    self.output.push_str(&self.text[self.copied..start]);
+                    self.copied = start + 1;
+                }
+                has_kept = true;
+                self.value(action, depth + 1)?;
+            }
+            is_first = false;
+        }
+        self.path.truncate(parent_len);
+        Ok(())
+    }
+
+    /// Hashes the text of a scalar, like that of an attribute.
+    fn hash(&mut self, start: usize) -> Result<(), ParseError> {
+        let hash = match self.lexer.value() {
+            Ok(Token::Null) => return Ok(()),
+            Ok(Token::String(text)) => self.redactor.hash(text.as_bytes()),
+            Ok(_) => self.redactor.hash(&self.text.as_bytes()[start..self.lexer.position()]),
+            Err(error) => return Err(self.cut(start, error)),
+        };
+        self.replace(start, &quoted(&hash));
+        Ok(())
+    }
+
+    /// Skips the next value, and replaces the text from `start` to its end.
+    fn skip_and_replace(&mut self, start: usize, replacement: &str) -> Result<(), ParseError> {
+        self.lexer.raw_value().map_err(|error| self.cut(start, error))?;
+        self.replace(start, replacement);
+        Ok(())
+    }
+
+    /// Masks the rest of the text, because the end of a malformed value is unknown.
+    fn cut(&mut self, start: usize, error: ParseError) -> ParseError {
+        self.lexer.rewind(self.text.len());
+        self.replace(start, MASK);
+        error
+    }
+
+    /// Replaces the text from `start` to the position of the lexer.
+    fn replace(&mut self, start: usize, replacement: &str) {
+        self.output.push_str(&self.text[self.copied..start]);
+        self.output.push_str(replacement);
+        self.copied = self.lexer.position();
+    }
+}
+
+/// Returns a JSON string.
+fn quoted(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(character.escape_default()),
+            ..' ' => _ = write!(quoted, "\\u{:04x}", u32::from(character)),
+            _ => quoted.push(character),
+        }
+    }
+    quoted + "\""
+}
