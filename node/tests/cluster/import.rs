@@ -174,17 +174,17 @@ async fn failed_lines_are_reported_and_others_stored() {
     ];
     let import = write(&dir, "a.jsonl", &otlp.join("\n"));
     let expected =
-        [":1: invalid OTLP/JSON", ":3: 1 span rejected", ":7: ", "split the line", ":8: ", "pass --time"];
+        [":1: invalid OTLP/JSON", ":3: 1 span rejected", ":7: ", "rejected items", ":8: ", "pass --time"];
     front.expect_ctl(&import, 1, &expected);
-    assert_eq!(front.digest().await.0, 4);
+    assert_eq!(front.digest().await.0, 516);
     let day = chrono::DateTime::from_timestamp_nanos(time as i64).date_naive();
     for _ in 0..2 {
         front.expect_ctl(
             &format!("{import} --time {day}"),
             1,
-            &["4 lines imported, 3 failed; 1 point, 4 log records, 1 span"],
+            &["4 lines imported, 3 failed; 1 point, 516 log records, 1 span"],
         );
-        assert_eq!(front.digest().await.0, 6);
+        assert_eq!(front.digest().await.0, 518);
     }
 
     // The batch exceeds the request size limit, and has lines that are too old.
@@ -195,7 +195,7 @@ async fn failed_lines_are_reported_and_others_stored() {
     let summary = format!("1020 lines imported, 3 failed; 1020 log records from {first} to {last}");
     let expected = ["shop.log:701-703: ", "raise `ingest.age_max`", &summary];
     front.expect_ctl(&write(&dir, "shop.log", &text), 1, &expected);
-    assert_eq!((count(&front, "shop").await, front.digest().await.0), (1020.0, 1026));
+    assert_eq!((count(&front, "shop").await, front.digest().await.0), (1020.0, 1538));
     front.expect_ctl(&write(&dir, "undated.log", "hello\n"), 1, &["no timestamp", "--time"]);
     let mostly_undated = format!("{seconds}.5 opened\none\ntwo\n");
     front.expect_ctl(

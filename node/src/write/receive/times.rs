@@ -6,6 +6,7 @@
 //! deduplicated (PROTOCOL, failure 8).
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use oteld_columnar::batch::WriteRows;
@@ -70,41 +71,18 @@ impl OutOfRangeItems {
     }
 }
 
-/// Removes items with timestamps outside the range in `times`. Fails if the remaining items span too many
-/// time windows.
+/// Removes the items with timestamps outside the range in `times`, and those before the newest [`REQUEST_WINDOWS_MAX`] windows.
 pub(super) fn validate(
     rows: &mut WriteRows,
     times: Option<&EventTimes>,
     clocks: Clocks,
 ) -> Result<Option<OutOfRangeItems>, Failure> {
-    let strange = match times {
-        Some(times) => remove_out_of_range(rows, times, clocks)?,
-        None => None,
-    };
-    let mut windows = BTreeSet::new();
-    let mut last = None;
-    for window in rows.event_times_unix_nano().map(Window::of) {
-        if last.replace(window) != Some(window) {
-            windows.insert(window);
-        }
-        if windows.len() > REQUEST_WINDOWS_MAX {
-            return Err(Failure::invalid(format!(
-                "the items of the request span more than {REQUEST_WINDOWS_MAX} two-hour windows of event \
-                 time: send them in several requests"
-            )));
-        }
-    }
-    Ok(strange)
-}
-
-fn remove_out_of_range(
-    rows: &mut WriteRows,
-    times: &EventTimes,
-    clocks: Clocks,
-) -> Result<Option<OutOfRangeItems>, Failure> {
     let now = clocks.unix_nano;
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-    let accepted = now.saturating_sub(nanos(times.past_max))..=now.saturating_add(nanos(times.future_max));
+    let plausible = times.map_or(0..=u64::MAX, |times| {
+        now.saturating_sub(nanos(times.past_max))..=now.saturating_add(nanos(times.future_max))
+    });
+    let accepted = first_within_window_limit(rows, &plausible)..=*plausible.end();
     let is_strange = |(_, time): &(usize, u64)| !accepted.contains(time);
     let (strange, strange_times): (Vec<usize>, Vec<u64>) =
         rows.event_times_unix_nano().enumerate().filter(is_strange).unzip();
@@ -118,24 +96,20 @@ fn remove_out_of_range(
         )));
     }
 
-    // Explain only the first rejected item. A timestamp in the wrong unit is a common cause.
+    // Explain only the first rejected item.
     let time = strange_times[0];
-    let (distance, direction, key) = if time > now {
-        (time - now, "ahead of", "ingest.clock_skew_max")
+    let cause = if plausible.contains(&time) {
+        format!(
+            ", before the newest {REQUEST_WINDOWS_MAX} two-hour windows of its request: send it in another one"
+        )
     } else {
-        (now - time, "behind", "ingest.age_max")
+        describe_distance(time, now, &plausible)
     };
-    let unit = [("seconds", 1_000_000_000), ("milliseconds", 1_000_000), ("microseconds", 1000)]
-        .into_iter()
-        .find(|(_, nanos)| time.checked_mul(*nanos).is_some_and(|time| accepted.contains(&time)));
-    let hint = unit.map(|(unit, _)| format!(" (it looks like {unit})")).unwrap_or_default();
     let message = format!(
-        "{} rejected: item {} of {} has a time_unix_nano of {time}{hint}, {:.1} days {direction} this node's clock, more \
-         than `{key}` allows",
+        "{} rejected: item {} of {} has a time_unix_nano of {time}{cause}",
         strange.len(),
         first + 1,
-        rows.len(),
-        Duration::from_nanos(distance).as_secs_f64() / 86_400.0,
+        rows.len()
     );
 
     // A retry may see another clock and lose other items. The digest of the rejected positions gives each
@@ -144,6 +118,38 @@ fn remove_out_of_range(
     let service = service_at(rows, first);
     rows.retain(&Vec::from_iter((0..rows.len()).map(|index| strange.binary_search(&index).is_err())));
     Ok(Some(OutOfRangeItems { items: strange.len() as u64, digest: xxh3_64(&places), message, service }))
+}
+
+/// Returns the earliest `plausible` time from which on the rows touch at most [`REQUEST_WINDOWS_MAX`] windows.
+fn first_within_window_limit(rows: &WriteRows, plausible: &RangeInclusive<u64>) -> u64 {
+    let mut windows = BTreeSet::new();
+    let mut first_unix_nano = *plausible.start();
+    let mut last = None;
+    for window in rows.event_times_unix_nano().filter(|time| plausible.contains(time)).map(Window::of) {
+        if last.replace(window) != Some(window)
+            && windows.insert(window)
+            && windows.len() > REQUEST_WINDOWS_MAX
+            && let Some(oldest) = windows.pop_first()
+        {
+            first_unix_nano = first_unix_nano.max(oldest.end_unix_nano());
+        }
+    }
+    first_unix_nano
+}
+
+/// Says why a time is not `plausible`. A timestamp in the wrong unit is a common cause.
+fn describe_distance(time: u64, now: u64, plausible: &RangeInclusive<u64>) -> String {
+    let (distance, direction, key) = if time > now {
+        (time - now, "ahead of", "ingest.clock_skew_max")
+    } else {
+        (now - time, "behind", "ingest.age_max")
+    };
+    let unit = [("seconds", 1_000_000_000), ("milliseconds", 1_000_000), ("microseconds", 1000)]
+        .into_iter()
+        .find(|(_, nanos)| time.checked_mul(*nanos).is_some_and(|time| plausible.contains(&time)));
+    let hint = unit.map(|(unit, _)| format!(" (it looks like {unit})")).unwrap_or_default();
+    let days = Duration::from_nanos(distance).as_secs_f64() / 86_400.0;
+    format!("{hint}, {days:.1} days {direction} this node's clock, more than `{key}` allows")
 }
 
 #[cfg(test)]
@@ -231,12 +237,14 @@ mod tests {
     }
 
     #[test]
-    fn the_window_limit_applies_regardless_of_the_clock() {
+    fn only_the_oldest_items_beyond_the_window_limit_are_rejected() {
         let judge = |count: u64| {
             let clocks = Clocks { unix_nano: 0, agreed_unix_nano: 0 };
-            validate(&mut logs((1000..1000 + count).map(|window| window * Window::NANOS)), None, clocks)
+            let mut rows = logs((1000..1000 + count).rev().map(|window| window * Window::NANOS));
+            let rejected = validate(&mut rows, None, clocks).unwrap().map_or(0, |rejected| rejected.items);
+            (rejected, rows.event_times_unix_nano().min().map(|time| Window::of(time).0))
         };
-        assert_eq!(judge(REQUEST_WINDOWS_MAX as u64), Ok(None));
-        assert!(judge(REQUEST_WINDOWS_MAX as u64 + 1).is_err());
+        assert_eq!(judge(REQUEST_WINDOWS_MAX as u64), (0, Some(1000)));
+        assert_eq!(judge(REQUEST_WINDOWS_MAX as u64 + 3), (3, Some(1003)));
     }
 }

@@ -22,7 +22,7 @@ const REMEDIES: [(&str, &str); 7] = [
         "extending the retention does not reopen expired times; import into a cluster that retains them",
     ),
     ("tail sampling period", "import into a tenant without tail sampling"),
-    ("two-hour windows", "split the line by time into a new file, and import that file"),
+    ("two-hour windows", "write the rejected items to a new file, and import that file"),
     ("request_bytes_max", "raise `ingest.request_bytes_max` and import again"),
     (
         "valid OTLP/JSON",

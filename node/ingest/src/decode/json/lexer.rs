@@ -27,9 +27,6 @@ pub(crate) enum Token<'a> {
     Null,
 }
 
-/// Maximum nesting depth of a skipped JSON value.
-const SKIP_DEPTH_MAX: usize = 1024;
-
 pub(crate) struct Lexer<'a> {
     text: &'a str,
     position: usize,
@@ -256,7 +253,7 @@ impl<'a> Lexer<'a> {
         Some(character)
     }
 
-    /// Skips the rest of the value that starts with `token`.
+    /// Skips the rest of the value that starts with `token`, however deep it is. Each level takes a byte.
     pub(crate) fn skip(&mut self, token: Token<'a>) -> Result<(), ParseError> {
         let mut open = Vec::new();
         let mut token = token;
@@ -264,9 +261,6 @@ impl<'a> Lexer<'a> {
             let mut first = false;
             match token {
                 Token::Object | Token::Array => {
-                    if open.len() == SKIP_DEPTH_MAX {
-                        return self.problem("JSON values are nested too deep");
-                    }
                     open.push(token == Token::Object);
                     first = true;
                 }
