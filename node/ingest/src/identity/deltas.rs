@@ -31,6 +31,16 @@ pub(crate) struct PointBlock {
     pub(crate) deltas: Vec<Range<usize>>,
 }
 
+impl PointBlock {
+    /// If so, no two replicas send the block. A precise gauge proves nothing: it can be a constant, such as the size of a disk.
+    fn has_precise_delta(&self, rows: &[MetricRow<SeriesRef>]) -> bool {
+        self.deltas.iter().flat_map(|range| &rows[range.clone()]).any(|row| {
+            let (count, sum) = row.point.value.count_and_sum();
+            is_precise(count as i64 as f64) || is_precise(sum)
+        })
+    }
+}
+
 pub(super) fn identify(
     rows: &mut [MetricRow<SeriesRef>],
     blocks: &[PointBlock],
@@ -40,17 +50,19 @@ pub(super) fn identify(
         return Identity::Request;
     }
     let has_key = attempt.declaration == Declaration::IdempotencyKey;
-    let nonce = if has_key || is_unique(rows) { None } else { Some(attempt.nonce) };
+    let is_unique = has_clock_advanced(rows) || blocks.iter().any(|block| block.has_precise_delta(rows));
+    let nonce = if has_key || is_unique { None } else { Some(attempt.nonce) };
     let mut identity = Identity::Request;
     let mut times = DeltaTimes(HashMap::with_capacity(
         blocks.iter().flat_map(|block| &block.deltas).map(Range::len).sum(),
     ));
     for (position, block) in blocks.iter().enumerate() {
-        let block_hash = if !has_key && is_unique(&rows[block.rows.clone()]) {
-            hash_rows(&rows[block.rows.clone()])
-        } else {
-            xxh3_64_with_seed(&attempt.request.0.to_le_bytes(), position as u64 ^ nonce.unwrap_or(0))
-        };
+        let block_hash =
+            if !has_key && (has_clock_advanced(&rows[block.rows.clone()]) || block.has_precise_delta(rows)) {
+                hash_rows(&rows[block.rows.clone()])
+            } else {
+                xxh3_64_with_seed(&attempt.request.0.to_le_bytes(), position as u64 ^ nonce.unwrap_or(0))
+            };
         for index in block.deltas.iter().cloned().flatten() {
             let MetricRow { series, point } = &mut rows[index];
             let mut time = point.time_unix_nano;
@@ -68,14 +80,13 @@ pub(super) fn identify(
     identity
 }
 
-/// Returns whether no two replicas send these points: a clock has advanced in them, or one has a precise value.
-fn is_unique(rows: &[MetricRow<SeriesRef>]) -> bool {
+/// If so, no two replicas send these points.
+fn has_clock_advanced(rows: &[MetricRow<SeriesRef>]) -> bool {
     let mut clock = Readings::default();
     rows.iter().any(|MetricRow { point, .. }| {
         clock.read(point.start_time_unix_nano);
         clock.read(point.time_unix_nano);
-        let (count, sum) = point.value.count_and_sum();
-        clock.has_advanced() || is_precise(count as i64 as f64) || is_precise(sum)
+        clock.has_advanced()
     })
 }
 

@@ -25,7 +25,7 @@ struct Store {
     declaration: Declaration,
     identifies_content: bool,
     records: BTreeSet<(RequestId, u32)>,
-    deltas: BTreeMap<u64, i64>,
+    deltas: BTreeMap<(String, u64), i64>,
 }
 
 impl Store {
@@ -71,9 +71,9 @@ impl Store {
         match decoded.rows.materialize().unwrap() {
             Rows::Logs(rows) => self.records.extend(rows.iter().map(|row| (row.id(), row.ordinal))),
             Rows::Metrics(rows) => {
-                for row in rows.iter().filter(|row| &*row.series.metric.name == "refunds") {
+                for row in rows.iter().filter(|row| row.series.metric.kind.is_delta()) {
                     let PointValue::Int(count) = row.point.value else { panic!("not a count") };
-                    self.deltas.insert(row.point.time_unix_nano, count);
+                    self.deltas.insert((row.series.metric.name.to_string(), row.point.time_unix_nano), count);
                 }
             }
             Rows::Traces(_) => panic!("spans"),
@@ -324,12 +324,14 @@ fn records_keep_the_id_of_their_request_during_an_upgrade() {
     assert_eq!(store.records, BTreeSet::from([(id, 0), (id, 1)]));
 }
 
-/// Returns the block of a replica without an instance id: a delta, and a gauge.
-fn replica(start: u64, time: u64, refunds: u64, gauge: u64) -> Value {
+/// Returns the block of a replica without an instance id: two deltas, and a constant gauge.
+fn replica(start: u64, time: u64, refunds: u64, bytes: u64) -> Value {
     json!({"scopeMetrics": [{"metrics": [
         {"name": "refunds", "sum": {"aggregationTemporality": 1, "dataPoints": [
             {"startTimeUnixNano": start, "timeUnixNano": time, "asInt": refunds}]}},
-        {"name": "gauge", "gauge": {"dataPoints": [{"timeUnixNano": time, "asInt": gauge}]}},
+        {"name": "sent", "sum": {"aggregationTemporality": 1, "dataPoints": [
+            {"startTimeUnixNano": start, "timeUnixNano": time, "asInt": bytes}]}},
+        {"name": "disk", "gauge": {"dataPoints": [{"timeUnixNano": time, "asInt": 105_089_261_568_u64}]}},
     ]}]})
 }
 
@@ -342,16 +344,18 @@ fn equal_deltas_of_replicas_add_up_and_recognizable_retries_do_not() {
         for minute in 1..=4 {
             let time = START + minute * 60 * SECOND;
             let counts = Vec::from_iter((0..5).map(|_| random.in_range(1..3)));
+            let bytes = || random.in_range(1 << 24..1 << 30) | 1;
+            let sizes = Vec::from_iter((0..5).map(|_| if seed % 3 == 0 { bytes() } else { 1 }));
             let blocks = Vec::from_iter(counts.iter().zip(1..).map(|(count, number)| match seed % 3 {
-                // Aligned steps and a gauge of memory; aligned steps alone; clocks that meet in one millisecond.
-                0 => replica(time - 60 * SECOND, time, *count, random.in_range(1 << 24..1 << 30) | 1),
+                // Aligned steps and a count of bytes; aligned steps alone; clocks that meet in one millisecond.
+                0 => replica(time - 60 * SECOND, time, *count, sizes[number as usize - 1]),
                 1 => replica(time - 60 * SECOND, time, *count, 1),
                 _ => replica(time - number * MILLISECOND, time + MILLISECOND, *count, 1),
             }));
             for block in &blocks {
                 store.receive(&json!({"resourceMetrics": [block]}));
             }
-            expected += counts.iter().sum::<u64>() as i64;
+            expected += counts.iter().chain(&sizes).sum::<u64>() as i64;
             if seed % 3 != 1 {
                 store.receive(&json!({"resourceMetrics": [blocks[0]]}));
                 store.receive(&json!({"resourceMetrics": blocks[1..]}));
