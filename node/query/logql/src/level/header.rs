@@ -300,10 +300,10 @@ const SEPARATORS: [bool; 256] = {
     table
 };
 
-/// Returns the length of the id in ClickHouse's `{id} <Error>`. `text` follows the brace.
-fn query_id_len(text: &[u8]) -> Option<usize> {
+/// Returns the length of the field in ClickHouse's `{id} <Error>`, or in Airflow's `{dag.py:7} ERROR`. `text` follows the brace.
+fn braced_field_len(text: &[u8]) -> Option<usize> {
     let len = text.iter().take(HEADER_BYTES_MAX).position(|byte| matches!(byte, b'}' | b'"' | b' '))?;
-    text[len..].starts_with(b"} <").then_some(len)
+    matches!(text[len..], [b'}', b' ', b'<' | b'A'..=b'Z', ..]).then_some(len)
 }
 
 impl<'a> Words<'a> {
@@ -322,7 +322,7 @@ impl<'a> Words<'a> {
             let (separator, len) = match bytes[self.position..] {
                 [b' ', ..] => (b' ', 1),
                 [] | [b'\n' | b'"', ..] => break,
-                [b'{', ref rest @ ..] if self.depth == 0 => match query_id_len(rest) {
+                [b'{', ref rest @ ..] if self.depth == 0 => match braced_field_len(rest) {
                     Some(len) => (b' ', len + 2),
                     None => break,
                 },

@@ -218,13 +218,19 @@ fn of_logfmt(line: &str) -> Option<&'static str> {
     if line.as_bytes()[first] == b'"' {
         return None;
     }
-    of_stated(&logfmt::find(line, &FIELDS)?)
+    of_field(&logfmt::find(line, &FIELDS)?)
+}
+
+/// Reads the value of a level field. Go's slog names the levels between its four by an offset, as in `ERROR+2`.
+fn of_field(value: &str) -> Option<&'static str> {
+    let with_offset = value.split_once(['+', '-']).filter(|(_, offset)| offset.parse::<u8>().is_ok());
+    of_stated(with_offset.map_or(value, |(name, _)| name))
 }
 
 /// Reads the source of a level field: a name, or an object with one, as Loguru writes it.
 fn of_json_value(value: &str) -> Option<&'static str> {
     if !value.starts_with('{') {
-        return of_stated(&json_scanner::text(value));
+        return of_field(&json_scanner::text(value));
     }
     let (_, name) = json_scanner::members(value).into_iter().find(|(key, _)| key == "name")?;
     of_stated(&json_scanner::text(name))
@@ -359,6 +365,8 @@ mod tests {
         assert_levels(&[
             (r#"level=info msg="an error""#, "info"),
             ("lvl=trc", "trace"),
+            ("level=ERROR+2 msg=refused", "error"),
+            (r#"{"level":"DEBUG-4"}"#, "debug"),
             ("severity=info level=error lvl=debug", "error"),
             ("level=Crit msg=info", "critical"),
             ("{main} an error level=info", "info"),
@@ -433,6 +441,7 @@ mod tests {
         ("%ASA-4-106023: #", "warn"),
         ("2026.12.18 12:00:00.120000 [ 7 ] {} <Warning> Cart: #", "warn"),
         ("2026.12.18 12:00:00.120000 [ 7 ] {0a1b-2c3d} <Trace> Cart: #", "trace"),
+        ("[2026-12-18, 12:00:00 UTC] {dag.py:7} ERROR - #", "error"),
         ("npm ERR! #", "error"),
         ("2026-12-18T12:00:00Z npm warn #", "warn"),
     ];
