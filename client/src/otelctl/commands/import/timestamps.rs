@@ -78,7 +78,7 @@ static TIMESTAMP: LazyLock<Regex> = LazyLock::new(|| {
           | \ (?<zone> [+-][01]\d (?: :[0-5]\d | 00 | 30 | 45 )? ) \b
           | \ ?(?: UTC | GMT ) (?<sign> [+-] ) (?<hours> \d (?: :\d\d )? ) \b
           | (?<utc> Z | \ UTC | \ GMT ) )?
-        (?: \ (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
+        (?: \ \(? (?<name> [A-Z][a-z]+/[\w/-]+ | [A-Z][A-Zh][A-Z]{1,2} ) \b )?
         (?: \ (?<year> 20\d\d ) \b )?";
     let month = "(?i: (?: jan | feb | mar | apr | may | jun | jul | aug | sep | oct | nov | dec ) [a-z]* )";
     let half = Vec::from_iter(MORNINGS.into_iter().chain(AFTERNOONS).map(regex::escape)).join("|");
@@ -512,6 +512,7 @@ mod tests {
             "2023-11-04 17:13:20.25 UTC-5 ready",
             "2023-11-05 03:43:20.25 GMT+5:30 ready",
             "2023-11-05 03:58:20.25 NPT ready",
+            "2023-11-04 17:13:20.25 (EST) ready",
             "2023-11-04 11:13:20.25 pm ready",
             "2023-11-04 11:13:20.25 p.m. ready",
             "2023-11-04 11:13:20.25\u{a0}p.\u{a0}m. ready",
