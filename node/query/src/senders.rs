@@ -8,7 +8,7 @@ pub use oteld_columnar::model::Signal;
 use oteld_columnar::model::{Resource, Series, service_name};
 use oteld_columnar::scan::{ScanBudget, ScanError, SeriesLabel, SeriesListing};
 use oteld_promql::copies::Holder;
-use oteld_promql::translate::job;
+use oteld_promql::translate::{instance, job};
 use oteld_query_foundation::{LeafContext, Merge, QueryError};
 use serde::{Deserialize, Serialize};
 
@@ -23,13 +23,19 @@ const ENTRY_BYTES: usize = 96;
 pub struct SendersRequest {
     pub signal: Signal,
     pub time_unix_nano: Range<u64>,
+    /// For metrics, lists the values of `instance` instead.
+    pub by_instance: bool,
 }
 
 impl SendersRequest {
     /// Converts from Unix milliseconds. The range may end at `i64::MAX`.
     pub fn new(signal: Signal, time_ms: Range<i64>) -> Self {
         let nanos = |time_ms: i64| (time_ms.max(0) as u64).saturating_mul(1_000_000);
-        SendersRequest { signal, time_unix_nano: nanos(time_ms.start)..nanos(time_ms.end) }
+        SendersRequest {
+            signal,
+            time_unix_nano: nanos(time_ms.start)..nanos(time_ms.end),
+            by_instance: false,
+        }
     }
 }
 
@@ -63,7 +69,8 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &SendersRequest) -> Resul
     let mut senders = Senders::default();
     if request.signal == Signal::Metrics {
         let mut is_regular = |series: &Series| !series.metric.kind.is_delta() && Holder::of(series).is_none();
-        let mut listing = JobListing { senders: &mut senders, budget, error: None };
+        let label = SenderLabel { by_instance: request.by_instance };
+        let mut listing = SenderListing { label, senders: &mut senders, budget, error: None };
         scan.list_series(&scope, budget, &mut is_regular, &mut listing)?;
         listing.error.map_or(Ok(()), Err)?;
     } else {
@@ -74,21 +81,22 @@ pub(crate) fn leaf(context: &LeafContext<'_>, request: &SendersRequest) -> Resul
     Ok(senders)
 }
 
-/// Returns `None` if the resource says nothing about its sender.
-fn sender_name(resource: &Resource) -> Option<String> {
-    let unnamed = || (!resource.attributes.is_empty()).then(|| UNNAMED_SENDER.to_owned());
-    job(resource).filter(|name| !name.is_empty()).or_else(unnamed)
+struct SenderLabel {
+    by_instance: bool,
 }
-
-struct SenderLabel;
 
 impl SeriesLabel for SenderLabel {
     fn id(&self) -> &'static str {
-        "sender name"
+        if self.by_instance { "sender instance" } else { "sender name" }
     }
 
+    /// Returns `None` if the resource says nothing about its sender.
     fn resource_value(&self, resource: &Resource) -> Option<Arc<str>> {
-        sender_name(resource).map(Arc::from)
+        if self.by_instance {
+            return instance(resource).map(Arc::from);
+        }
+        let unnamed = || (!resource.attributes.is_empty()).then(|| UNNAMED_SENDER.into());
+        job(resource).filter(|name| !name.is_empty()).map(Arc::from).or_else(unnamed)
     }
 
     fn matches_key(&self, _: &str) -> bool {
@@ -96,16 +104,17 @@ impl SeriesLabel for SenderLabel {
     }
 }
 
-/// Needs one series of each job.
-struct JobListing<'a> {
+/// Needs one series of each sender.
+struct SenderListing<'a> {
+    label: SenderLabel,
     senders: &'a mut Senders,
     budget: &'a ScanBudget,
     error: Option<ScanError>,
 }
 
-impl SeriesListing for JobListing<'_> {
+impl SeriesListing for SenderListing<'_> {
     fn label(&self) -> Option<&dyn SeriesLabel> {
-        Some(&SenderLabel)
+        Some(&self.label)
     }
 
     fn needs_value(&self, name: &str) -> bool {
@@ -113,8 +122,10 @@ impl SeriesListing for JobListing<'_> {
     }
 
     fn add(&mut self, series: &Series) -> ControlFlow<()> {
-        self.error =
-            sender_name(&series.resource).and_then(|name| self.senders.add(&name, self.budget).err());
+        self.error = self
+            .label
+            .resource_value(&series.resource)
+            .and_then(|name| self.senders.add(&name, self.budget).err());
         if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
@@ -161,7 +172,7 @@ mod tests {
             (&[], None),
         ];
         for seed in 0..8 {
-            let random = &Random::seeded(seed);
+            let random = &Random::from_seed(seed);
             let mut chunks = Vec::new();
             let mut sent = BTreeSet::new();
             for _ in 0..60 {
@@ -177,7 +188,7 @@ mod tests {
                 let time_unix_nano = start..pick(random, &[start + 1, start + 3, u64::MAX]);
                 let expected = sent.iter().filter(|(time, _)| time_unix_nano.contains(time));
                 let expected = BTreeSet::from_iter(expected.map(|(_, name)| (*name).to_owned()));
-                let request = SendersRequest { signal: Signal::Metrics, time_unix_nano };
+                let request = SendersRequest { signal: Signal::Metrics, time_unix_nano, by_instance: false };
                 let replies =
                     store.on_leaves(&ScanBudget::unlimited(), |context| leaf(context, &request).unwrap());
                 assert_eq!(Senders::merge_all(replies).0, expected, "seed {seed}: {request:?}");
@@ -187,10 +198,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn store_and_list_of_rows_have_the_same_senders() {
-        let rows = Differential::new(&Random::seeded(1)).await;
+        let rows = Differential::new(&Random::from_seed(1)).await;
         for signal in Signal::ALL {
-            let [stored, listed] =
-                rows.query(leaf, &SendersRequest { signal, time_unix_nano: START..u64::MAX });
+            let [stored, listed] = rows.query(leaf, &SendersRequest::new(signal, 0..i64::MAX));
             assert!(!listed.0.is_empty() && stored == listed, "{signal:?}");
         }
     }

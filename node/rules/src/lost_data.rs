@@ -3,6 +3,7 @@
 //! A series that ends with a stale marker, or that another instance replaces, has not stopped. All times are Unix milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use oteld_query::analysis::statistics::series::is_statistics_name;
 use oteld_query::labels::METRIC_NAME;
@@ -15,8 +16,10 @@ use crate::group::{Language, Rule};
 use crate::health::is_built_in;
 use crate::state::RuleState;
 
+/// The samples of one export of a process are at most this far apart.
+const EXPORT_MS: i64 = 15_000;
 /// A series has stopped if its last sample is older than this. SDKs export once a minute.
-const OVERDUE_MS: i64 = 75_000;
+const OVERDUE_MS: i64 = 60_000 + EXPORT_MS;
 /// The search for the last sample covers an alert that ends with the lookback, or with a range of up to ten minutes.
 const SEARCH_MS: i64 = 11 * 60_000;
 /// An alert keeps firing for up to this long after its last sample, while its whole service is silent.
@@ -28,7 +31,14 @@ const SELECTORS_MAX: usize = 16;
 #[derive(Clone)]
 struct StoppedSeries {
     last_sample_ms: i64,
-    sender: String,
+    service: String,
+    instance: String,
+}
+
+#[derive(Default)]
+struct SilentSenders {
+    services: BTreeSet<String>,
+    instances: BTreeSet<String>,
 }
 
 /// Examines the alerts of one rule that an evaluation has just resolved.
@@ -39,7 +49,7 @@ pub(crate) struct Resolutions<'a, B> {
 }
 
 impl<B: Backend> Resolutions<'_, B> {
-    /// Marks those whose series have stopped, and lets them fire on if their whole service has.
+    /// Marks those whose sender has stopped, and lets them fire on if their whole service has.
     pub(crate) async fn review(&self, state: &mut RuleState) {
         let Tick { time_ms, query_ms, .. } = self.tick;
         // The rows of a late alert are old by nature.
@@ -63,25 +73,27 @@ impl<B: Backend> Resolutions<'_, B> {
         };
 
         for (labels, alert) in resolved {
-            // A series that has got another sample is only slow.
+            // A series that has got another sample is only slow, and one of a living process has nothing to report.
             let series = stopped.get(labels).filter(|series| {
                 alert.last_sample_ms.is_none_or(|known_ms| series.last_sample_ms <= known_ms)
+                    && (silent.services.contains(&series.service)
+                        || silent.instances.contains(&series.instance))
             });
             alert.set_last_sample(series.map(|series| series.last_sample_ms));
-            if series
-                .is_some_and(|of| silent.contains(&of.sender) && query_ms - of.last_sample_ms < HOLD_MS_MAX)
-            {
+            if series.is_some_and(|of| {
+                silent.services.contains(&of.service) && query_ms - of.last_sample_ms < HOLD_MS_MAX
+            }) {
                 alert.resolved_at_ms = None;
             }
         }
     }
 
-    /// Returns the `alerts` with a series that has stopped after `since_ms`, and the services that have stopped with them.
+    /// Returns the `alerts` with a series that has stopped after `since_ms`, and the senders that have stopped with them.
     async fn examine(
         &self,
         alerts: &[&Labels],
         since_ms: i64,
-    ) -> Result<(BTreeMap<Labels, StoppedSeries>, BTreeSet<String>), QueryError> {
+    ) -> Result<(BTreeMap<Labels, StoppedSeries>, SilentSenders), QueryError> {
         let mut stopped = BTreeMap::new();
         for selector in self.selectors() {
             stopped.extend(self.stopped_series(&selector, alerts, since_ms).await?);
@@ -89,12 +101,25 @@ impl<B: Backend> Resolutions<'_, B> {
         let Some(last_ms) = stopped.values().map(|series| series.last_sample_ms).max() else {
             return Ok(Default::default());
         };
-        let senders = |time_ms| {
-            self.backend
-                .senders(SendersRequest::new(Signal::Metrics, time_ms), &self.tick.group.source_tenants)
+        // The instances of a service report in turn.
+        let services = self.silent_senders(since_ms..last_ms + OVERDUE_MS, false).await?;
+        let instances = self.silent_senders(since_ms..last_ms + EXPORT_MS, true).await?;
+        Ok((stopped, SilentSenders { services, instances }))
+    }
+
+    /// Returns the senders that have samples in `time_ms`, and none afterwards.
+    async fn silent_senders(
+        &self,
+        time_ms: Range<i64>,
+        by_instance: bool,
+    ) -> Result<BTreeSet<String>, QueryError> {
+        let since = |start_ms| {
+            let request =
+                SendersRequest { by_instance, ..SendersRequest::new(Signal::Metrics, start_ms..i64::MAX) };
+            self.backend.senders(request, &self.tick.group.source_tenants)
         };
-        let silent = &senders(since_ms..i64::MAX).await? - &senders(last_ms + OVERDUE_MS..i64::MAX).await?;
-        Ok((stopped, silent))
+        let all = since(time_ms.start).await?;
+        Ok(&all - &since(time_ms.end).await?)
     }
 
     /// Returns the selectors of the series of clients that the rule reads. Recorded series end with stale markers, so those of
@@ -140,9 +165,13 @@ impl<B: Backend> Resolutions<'_, B> {
         let mut newest = BTreeMap::<Vec<&str>, BTreeMap<Labels, StoppedSeries>>::new();
         for (labels, sample) in self.backend.query(query).await?.vector {
             let shared = Vec::from_iter(names.iter().copied().filter(|name| !labels.get(name).is_empty()));
-            let sender = Some(labels.get("job")).filter(|job| !job.is_empty()).unwrap_or(UNNAMED_SENDER);
+            let service = Some(labels.get("job")).filter(|job| !job.is_empty()).unwrap_or(UNNAMED_SENDER);
             let last_sample_ms = (float_of(&sample) * 1e3).round() as i64;
-            let series = StoppedSeries { last_sample_ms, sender: sender.to_owned() };
+            let series = StoppedSeries {
+                last_sample_ms,
+                service: service.to_owned(),
+                instance: labels.get("instance").to_owned(),
+            };
             newest.entry(shared).or_default().insert(labels.only(&names), series);
         }
         let of_alert = |alert: &&Labels| {

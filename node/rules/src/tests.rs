@@ -77,7 +77,8 @@ impl Backend for Arc<Mutex<Storage>> {
             matches!(labels.get("__name__"), "input" | "other")
                 && samples.range(time_ms.clone()).next().is_some()
         });
-        let jobs = sending.map(|(labels, _)| labels.get("job").to_owned());
+        let jobs = sending
+            .map(|(labels, _)| labels.get(if request.by_instance { "instance" } else { "job" }).to_owned());
         Ok(jobs.filter(|job| request.signal == Signal::Metrics && !job.is_empty()).collect())
     }
 
@@ -476,7 +477,7 @@ fn group_that_stops_finishing_its_evaluations_is_reported() {
     assert_eq!(watched.map(|watched_ms| count(&world, watched_ms)), [0, 1, 0]);
 }
 
-const DISK: (&[(&str, &str)], f64) = (&[("job", "node"), ("host", "a")], 7.0);
+const DISK: (&[(&str, &str)], f64) = (&[("job", "node"), ("instance", "a")], 7.0);
 
 impl World {
     fn no_data_annotation(&self) -> String {
@@ -509,15 +510,17 @@ fn held_alert_follows_its_data_when_that_returns() {
 }
 
 #[test]
-fn alert_of_one_silent_instance_resolves_and_says_why() {
-    let mut world = World::new("{alert: A, expr: input}");
-    world.step_with(&[DISK]);
-    let states = [(); 5].map(|()| {
-        world.set(&[("__name__", "other"), ("job", "node"), ("host", "b")], 1.0);
-        world.step_with(&[])
-    });
-    assert_eq!(states, [Firing, Firing, Firing, Firing, Inactive]);
-    assert!(world.no_data_annotation().contains("may still hold"));
+fn alert_of_a_living_service_resolves_and_names_a_silent_instance() {
+    for (living, is_marked) in [("a", false), ("b", true)] {
+        let mut world = World::new("{alert: A, expr: input}");
+        world.step_with(&[DISK]);
+        let states = [(); 5].map(|()| {
+            world.set(&[("__name__", "other"), ("job", "node"), ("instance", living)], 1.0);
+            world.step_with(&[])
+        });
+        assert_eq!(states, [Firing, Firing, Firing, Firing, Inactive]);
+        assert_eq!(world.no_data_annotation().contains("may still hold"), is_marked);
+    }
 }
 
 proptest! {

@@ -272,9 +272,9 @@ pub fn source_labels(resource: &Resource, scope: &Scope) -> Labels {
     labels
 }
 
-/// Returns a resource's `instance` label: `service.instance.id`, or the first attribute of [`INSTANCE_NAMES`]
+/// Returns a resource's `instance` label: `service.instance.id`, or the first attribute of `INSTANCE_NAMES`
 /// that is set.
-pub(super) fn instance(resource: &Resource) -> Option<Cow<'_, str>> {
+pub fn instance(resource: &Resource) -> Option<Cow<'_, str>> {
     let names = std::iter::once(SERVICE_INSTANCE).chain(INSTANCE_NAMES);
     names.filter_map(|key| resource.attributes.get(key).map(value_text)).find(|name| !name.is_empty())
 }

@@ -87,7 +87,7 @@ pub(super) fn usage_and_metadata() -> Vec<Example> {
         ("usage-breakdown", BreakdownRequest { replicas, now_unix_nano }.into()),
         ("usage-tenant-sizes", TenantSizesRequest { replicas, now_unix_nano }.into()),
         ("usage-window-sizes", window_sizes.into()),
-        ("senders", SendersRequest { signal, time_unix_nano: TIME }.into()),
+        ("senders", SendersRequest { signal, time_unix_nano: TIME, by_instance: false }.into()),
         ("versions", VersionsRequest { signal, time_unix_nano: TIME }.into()),
         ("changes", ChangesRequest { signal, time_unix_nano: TIME, since }.into()),
         ("tenants", TenantsRequest { signal }.into()),
