@@ -2,7 +2,6 @@
 //!
 //! The local trace filters of the other segments rule out nearly all traces, so few pages are read.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use foldhash::HashSet;
@@ -130,37 +129,47 @@ impl<'a> DistantSpans<'a> {
     /// Records those of `trace_ids` that continue, and clears the list.
     fn find(&mut self, trace_ids: &mut Vec<[u8; 16]>) -> Result<(), QueryError> {
         trace_ids.sort_by_cached_key(trace_id_hash);
-        for chunk in trace_ids.chunks(LOOKUP_TRACES_MAX) {
-            let wanted = BTreeSet::from_iter(chunk.iter().copied());
-            for time in &self.times {
-                self.traces.extend(present(self.context, time, &wanted)?);
-            }
-            if let Some(floor) = self.floor_unix_nano {
-                let Range { start, end } = self.range.with_margin;
-                let sampled = present(self.context, &(start..floor), &wanted)?;
-                self.traces.extend(present(self.context, &(floor..end), &sampled)?);
-            }
-            self.memory.resize(self.traces.len() * TRACE_BYTES)?;
+        for time in &self.times {
+            self.traces.extend(present(self.context, time, trace_ids)?);
+        }
+        if let Some(floor) = self.floor_unix_nano {
+            let Range { start, end } = self.range.with_margin;
+            let sampled = present(self.context, &(start..floor), trace_ids)?;
+            self.traces.extend(present(self.context, &(floor..end), &sampled)?);
         }
         trace_ids.clear();
-        Ok(())
+        Ok(self.memory.resize(self.traces.len() * TRACE_BYTES)?)
     }
 }
 
-/// Returns those of the traces `wanted` that have a span in a time range.
+/// Returns those of the traces `wanted` that have a span in a time range, in the same order.
 fn present(
     context: &LeafContext<'_>,
     time_unix_nano: &Range<u64>,
-    wanted: &BTreeSet<[u8; 16]>,
-) -> Result<BTreeSet<[u8; 16]>, QueryError> {
-    let mut present = BTreeSet::new();
-    if !wanted.is_empty() {
-        scan_ids(context, time_unix_nano, &Predicate::TraceIds(wanted.clone()), &mut |found| {
-            present.extend(found.into_iter().filter(|id| wanted.contains(id)));
-            Ok(Flow::Continue)
+    wanted: &[[u8; 16]],
+) -> Result<Vec<[u8; 16]>, QueryError> {
+    let mut absent = HashSet::from_iter(wanted.iter().copied());
+    let mut scan = |predicate: &Predicate<'_>, rows_max: usize| {
+        let mut rows = 0;
+        scan_ids(context, time_unix_nano, predicate, &mut |found| {
+            rows += found.len();
+            found.iter().for_each(|id| _ = absent.remove(id));
+            Ok(if rows > rows_max { Flow::Stop } else { Flow::Continue })
         })?;
+        Ok::<usize, QueryError>(rows)
+    };
+    let lookups = wanted.chunks(LOOKUP_TRACES_MAX);
+    let further_lookups = lookups.len().saturating_sub(1);
+    for (index, chunk) in lookups.enumerate() {
+        let rows = scan(&Predicate::TraceIds(chunk.iter().copied().collect()), usize::MAX)?;
+        // The pages of a small segment have no filters, so a false positive reads all of it, and every other lookup has one.
+        // A single pass over all ids is then cheaper. It is abandoned if it reads more than the further lookups would.
+        let rows_max = rows * further_lookups;
+        if index == 0 && rows_max > 0 && scan(&Predicate::True, rows_max)? <= rows_max {
+            break;
+        }
     }
-    Ok(present)
+    Ok(wanted.iter().filter(|id| !absent.contains(*id)).copied().collect())
 }
 
 /// Visits the trace ids of the spans in a time range that may satisfy `predicate`.

@@ -403,6 +403,36 @@ async fn a_late_child_is_found_among_many_traces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn small_segments_are_not_read_again_for_each_lookup() {
+    const CANDIDATES: u64 = 80_000;
+    const SMALL_TRACES: u64 = 1000;
+    const WINDOWS: u64 = 20;
+    let random = &Random::from_seed(1);
+    let stream = stream(random, &["k"]);
+    let store = &TestStore::empty().await;
+    let fill = async |start: u64, traces: u64| {
+        append(store, random, (0..traces).map(|index| root(random, &stream, start + index))).await;
+        store.store.flush().await.unwrap();
+    };
+    let rows_read = || {
+        let budget = ScanBudget::unlimited();
+        assert_eq!(count(store, &budget, "{} | count() = 1", &(START..START + HOUR)), CANDIDATES as usize);
+        budget.rows()
+    };
+    for _ in 0..CANDIDATES / 4000 {
+        fill(START + 1, 4000).await;
+    }
+    fill(START - 4 * HOUR, 1).await;
+    let before = rows_read();
+    for window in 0..WINDOWS {
+        fill(START - (6 + 2 * window) * HOUR, SMALL_TRACES).await;
+    }
+    let added = rows_read() - before;
+    // The first batches and the first lookup read them too, but not each of the further lookups.
+    assert!(added < 5 * WINDOWS * SMALL_TRACES, "{added}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_trace_without_a_root_is_named_after_its_first_orphan() {
     let random = &Random::from_seed(1);
     let mut handler = child(random, &root(random, &stream(random, &["k"]), START), START + 2);
