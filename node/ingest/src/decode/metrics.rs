@@ -15,7 +15,7 @@ use super::points::{DecodedPoint, PointType};
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, unknown};
-use crate::identity::{DELTA_BYTES, Notes, PointBlock};
+use crate::identity::{DELTA_BYTES, Notes, PointBlock, separate_writers};
 
 type MetricRows = Vec<MetricRow<SeriesRef>>;
 
@@ -34,11 +34,14 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             let origin_hash = xxh3_128(&origin_bytes(&origin.resource, &origin.scope));
             // Imported statistics keep their times, or they would add to those that a front computes from the same spans.
             let moves_deltas = *origin.scope.name != *STATISTICS_SCOPE;
+            let may_be_shared = origin.resource.attributes.get("service.instance.id").is_none();
             for item in items {
                 let first = rows.len();
                 let decoded = decoder.metric(&mut rows, origin, origin_hash, item);
                 let temporality = decoder.isolate(decoded, item, &otlp_items(Signal::Metrics)[2..])?;
-                if temporality == Some(Temporality::Delta) && moves_deltas {
+                if temporality != Some(Temporality::Delta) && may_be_shared {
+                    separate_writers(&mut rows[first..]);
+                } else if temporality == Some(Temporality::Delta) && moves_deltas {
                     decoder.ticket.charge((rows.len() - first) * DELTA_BYTES)?;
                     decoder.push(&mut deltas, first..rows.len())?;
                 }

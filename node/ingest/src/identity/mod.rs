@@ -6,12 +6,14 @@
 
 mod deltas;
 mod records;
+mod writers;
 
 use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::RequestId;
 
 pub(crate) use self::deltas::{DELTA_BYTES, PointBlock};
 pub(crate) use self::records::{FINGERPRINT_BYTES, Fingerprint};
+pub(crate) use self::writers::separate_writers;
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 const MILLISECOND_NANOS: u64 = 1_000_000;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_columnar::batch::SeriesCache;
-use oteld_columnar::model::{PointValue, RequestId, Rows, Signal, Tenant};
+use oteld_columnar::model::{MetricKind, PointValue, RequestId, Rows, Signal, Tenant};
 use oteld_env::Random;
 use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
@@ -25,7 +25,7 @@ struct Store {
     declaration: Declaration,
     identifies_content: bool,
     records: BTreeSet<(RequestId, u32)>,
-    deltas: BTreeMap<(String, u64), i64>,
+    sums: BTreeMap<(String, u64), i64>,
 }
 
 impl Store {
@@ -35,7 +35,7 @@ impl Store {
             declaration: Declaration::Nothing,
             identifies_content: true,
             records: BTreeSet::new(),
-            deltas: BTreeMap::new(),
+            sums: BTreeMap::new(),
         }
     }
 
@@ -71,9 +71,9 @@ impl Store {
         match decoded.rows.materialize().unwrap() {
             Rows::Logs(rows) => self.records.extend(rows.iter().map(|row| (row.id(), row.ordinal))),
             Rows::Metrics(rows) => {
-                for row in rows.iter().filter(|row| row.series.metric.kind.is_delta()) {
+                for row in rows.iter().filter(|row| row.series.metric.kind != MetricKind::Gauge) {
                     let PointValue::Int(count) = row.point.value else { panic!("not a count") };
-                    self.deltas.insert((row.series.metric.name.to_string(), row.point.time_unix_nano), count);
+                    self.sums.insert((row.series.metric.name.to_string(), row.point.time_unix_nano), count);
                 }
             }
             Rows::Traces(_) => panic!("spans"),
@@ -361,6 +361,23 @@ fn equal_deltas_of_replicas_add_up_and_recognizable_retries_do_not() {
                 store.receive(&json!({"resourceMetrics": blocks[1..]}));
             }
         }
-        assert_eq!(store.deltas.values().sum::<i64>(), expected, "seed {seed}");
+        assert_eq!(store.sums.values().sum::<i64>(), expected, "seed {seed}");
     }
+}
+
+#[test]
+fn totals_of_replicas_on_one_schedule_are_all_kept_once() {
+    let mut store = Store::new(0);
+    for _attempt in 0..2 {
+        for (replica, minute) in (1..=5).flat_map(|replica| (1..=4).map(move |minute| (replica, minute))) {
+            let point = json!({
+                "startTimeUnixNano": START - replica * SECOND, "timeUnixNano": START + minute * 60 * SECOND, "asInt": 1,
+            });
+            let metric =
+                json!({"name": "requests", "sum": {"aggregationTemporality": 2, "dataPoints": [point]}});
+            store.receive(&json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": [metric]}]}]}));
+        }
+    }
+    assert_eq!(store.sums.len(), 20);
+    assert!(store.sums.keys().all(|(_, time)| time % (60 * SECOND) < MILLISECOND));
 }
