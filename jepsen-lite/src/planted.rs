@@ -102,9 +102,8 @@ mod tests {
     fn every_other_seed_has_a_scenario() {
         assert_eq!(scenario_of("quorum-of-one", 4).unwrap().name, "the-only-holder-is-lost");
         assert!(scenario_of("quorum-of-one", 5).is_none());
-        assert_ne!(
-            scenario_of("equal-logs-merged", 0).unwrap().name,
-            scenario_of("equal-logs-merged", 2).unwrap().name
-        );
+        // Two seeds can draw the same scenario.
+        let names = (0..40).step_by(2).map(|seed| scenario_of("equal-logs-merged", seed).unwrap().name);
+        assert!(std::collections::BTreeSet::from_iter(names).len() >= 10);
     }
 }
