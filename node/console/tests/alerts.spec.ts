@@ -24,7 +24,7 @@ const SHOP = `groups:
     limit: 1
     rules:
       - { alert: Declined, expr: 'sum(count_over_time({service_name=~".+"} |= "declined" [1h]))', labels: { severity: critical } }
-      - { alert: TooMany, expr: queue }`;
+      - { record: TooMany, expr: queue }`;
 
 function load(node: Oteld, tenant: string, text: string) {
   // A new cluster rejects rules until it has raised its feature level.

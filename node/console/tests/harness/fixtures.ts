@@ -18,7 +18,8 @@ export const test = base.extend<Fixtures, { sharedNode: Oteld }>({
   sharedNode: [
     async ({}, use) => {
       const node = await Oteld.create("shared");
-      await node.run({ "statistics.interval": "0s" });
+      // A failing rule would otherwise add an alert to the lists after a minute.
+      await node.run({ "statistics.interval": "0s", "rules.interval": "1h" });
       await use(node);
       await node.dispose();
     },
