@@ -121,7 +121,9 @@ impl<B: History> Pass<'_, B> {
             let is_late = state.alerts.get(labels).is_some_and(|alert| alert.late_ms.is_some());
             let slack_ms = if is_late { 0 } else { step_ms };
             let near = run.last_ms - slack_ms..=run.last_ms + slack_ms;
-            let is_stored = fired.get(labels).is_some_and(|times| times.range(near).next().is_some());
+            // `ALERTS` overwrites this label, which the alerts of a rule on `ALERTS` have.
+            let times = fired.get(&labels.without(&["alertstate"]));
+            let is_stored = times.is_some_and(|times| times.range(near).next().is_some());
             // All fronts may have stopped after writing `ALERTS`, and before saving the episode (PROTOCOL, N1).
             let last_ms = run.last_ms + offset_ms;
             let is_lost = Some(last_ms) < state.started_at_ms && self.backend.is_forgotten(labels, last_ms);

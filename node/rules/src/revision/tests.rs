@@ -338,6 +338,14 @@ fn error(minute: i64, delay: i64) -> Event {
 }
 
 #[test]
+fn alert_with_the_label_alertstate_does_not_fire_again() {
+    let unrelated = Event { host: 1, ..error(9, 40) };
+    let mut world = World::new(0, &[error(10, 0), unrelated]);
+    world.group.rules[1].labels.insert("alertstate".to_owned(), "pending".to_owned());
+    assert_eq!(world.run(60).firing[&0], [10, 11].into());
+}
+
+#[test]
 fn late_episode_fires_once_and_says_when_it_happened() {
     let world = World::new(0, &[error(10, 120)]).run(160);
     assert_eq!(world.firing[&0], [130, 131, 132].into());
