@@ -292,7 +292,13 @@ slos:
         front.http.put(format!("{}/api/v1/slos/fast", front.query)).json(&taken).send().await.unwrap();
     assert_eq!(response.status(), 409);
 
-    let message = receiver.message("the page", |message| message["commonLabels"]["slo"] == "available").await;
+    // On a slow machine, only a repeated message has the clues.
+    front.expect_ctl("destinations set team --repeat-interval 1s", 0, &["updated"]);
+    let has_clues = |message: &Value| {
+        message["commonLabels"]["slo"] == "available"
+            && message["commonAnnotations"]["oteld_cause"].is_string()
+    };
+    let message = receiver.message("the page", has_clues).await;
     let evidence = &message["commonAnnotations"];
     assert_eq!(evidence["summary"], "25% of the events are bad, but the objective of 99% allows 1%");
     assert_eq!(evidence["oteld_traits"], "all on version 2", "{evidence}");

@@ -21,8 +21,9 @@ use crate::alerting::ruler::scheduler::{Queue, Work};
 use crate::read::api::clues::{convert_symptom, find_clues};
 use crate::tenancy::TenantView;
 
-/// An alert waits at most this long for its clues, so that it reaches its receiver within 5 s of its evaluation. The search
-/// ends in time, with the clues that it has.
+/// A search ends after this time, with the clues that it has. It outlasts the wait of an alert, for its later messages.
+const CLUES_TIMEOUT: Duration = Duration::from_secs(10);
+/// An alert waits at most this long for its clues, so that it reaches its receiver within 5 s of its evaluation.
 pub(in crate::alerting::ruler) const CLUES_DELAY_MAX: Duration = Duration::from_secs(3);
 /// Clues are shared by the receivers and attempts of this period.
 const CLUES_VALIDITY: Duration = Duration::from_secs(60);
@@ -88,6 +89,17 @@ impl ClueSearch {
         self.deletions != ruler.deletions_revision()
     }
 
+    /// Waits for the clues. If they take too long, returns a link to the service instead.
+    pub(super) async fn timely_evidence(&self, links: &Links) -> Evidence {
+        self.wait(CLUES_DELAY_MAX).await;
+        let Some(service) = self.subject.service.as_deref().filter(|_| !self.has_ended()) else {
+            return self.evidence(links);
+        };
+        let url = links.page("services", &[("service", service)]);
+        let text = "the search has not ended in time".to_owned();
+        vec![Linked { key: "clues_warning", title: "Clues are missing", text, url }]
+    }
+
     /// Returns nothing while the search runs.
     pub(in crate::alerting::ruler) fn evidence(&self, links: &Links) -> Evidence {
         let found = self.found.get().cloned();
@@ -129,8 +141,7 @@ impl Ruler {
         let now_ms = self.now_ms();
         let start_ms = (fired_at_ms.min(now_ms) - LEAD_MS).max(now_ms - WINDOW_MS_MAX);
         let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
-        // The rest of the time is for a query that is slow to stop.
-        let deadline = search.started + CLUES_DELAY_MAX * 9 / 10;
+        let deadline = search.started + CLUES_TIMEOUT;
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
         let queue = Queue { tenant: tenant.to_owned(), work: Work::Files };
         let clues = match timeout_at(deadline, self.scheduler.acquire(&queue)).await {
@@ -188,10 +199,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hanging_searches_together_leave_two_of_five_seconds() {
         let started = Instant::now();
-        let search =
-            || ClueSearch { started, deletions: 0, subject: Subject::default(), found: SetOnce::new() };
+        let subject = Subject { service: Some("shop".to_owned()), ..Subject::default() };
+        let search = || ClueSearch { started, deletions: 0, subject: subject.clone(), found: SetOnce::new() };
         for search in [search(), search(), search()] {
-            search.wait(CLUES_DELAY_MAX).await;
+            assert_eq!(search.timely_evidence(&Links::default()).await[0].key, "clues_warning");
         }
         assert_eq!(started.elapsed().as_secs(), 3);
     }

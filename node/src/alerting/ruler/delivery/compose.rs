@@ -12,7 +12,7 @@ use oteld_rules::{AlertState, Rule};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::clues::{CLUES_DELAY_MAX, ClueSearch, latest_subjects, subject_of};
+use super::clues::{ClueSearch, latest_subjects, subject_of};
 use super::names::{Pairs, portable_names};
 use super::render::{Evidence, Notification, NotifiedAlert};
 use super::transport::{CONNECTIONS_MAX, DeliveryError};
@@ -198,8 +198,7 @@ impl Ruler {
     ) -> BTreeMap<Subject, Evidence> {
         let mut evidence = BTreeMap::new();
         for (subject, search) in self.searches_of(tenant, message) {
-            search.wait(CLUES_DELAY_MAX).await;
-            evidence.insert(subject, search.evidence(links));
+            evidence.insert(subject, search.timely_evidence(links).await);
         }
         evidence
     }
