@@ -10,8 +10,9 @@ use oteld_query::copy_search::{
     Among, Copies, CopiesRequest, DeletedRows, DeletedRowsRequest, SightingsRequest, surrounding_days,
 };
 use oteld_query::promql::copies::{CopySelection, Holder, hash_text};
-use oteld_query::{QueryError, QueryErrorKind};
-use oteld_rules::Group;
+use oteld_query::promql::{LOOKBACK_MS, MatchOp, Matcher, Plan};
+use oteld_query::{Limits, QueryError, QueryErrorKind};
+use oteld_rules::{ANOMALY_METRIC, Group, Language, Rule};
 use oteld_types::tombstone::{Deletion, intersection};
 use oteld_types::{Signal, Window};
 
@@ -64,6 +65,22 @@ impl<'a> Rules<'a> {
         sources
     }
 
+    /// Returns the names of the rules whose labels cannot come from a signal, not even through the results of other rules.
+    fn independent_of(&self, signal: Signal, place: &Place<'_>, limits: &Limits) -> BTreeSet<String> {
+        let groups = place.sources.iter().flat_map(|tenant| self.groups(tenant));
+        let mut independent = Vec::from_iter(groups.flat_map(|group| &group.rules));
+        let mut dependent = BTreeSet::from(["ALERTS", "ALERTS_FOR_STATE", ANOMALY_METRIC]);
+        loop {
+            let found = Vec::from_iter(
+                independent.extract_if(.., |rule| may_repeat(rule, signal, &dependent, limits)),
+            );
+            if found.is_empty() {
+                return independent.into_iter().map(|rule| rule.name.clone()).collect();
+            }
+            dependent.extend(found.into_iter().map(|rule| rule.name.as_str()));
+        }
+    }
+
     /// Removes the label values that results can have without any row: those that a rule spells out, and the names of the
     /// tenants that it reads.
     fn remove_own_text(&self, place: &Place<'_>, copies: &mut Copies) {
@@ -78,6 +95,29 @@ impl<'a> Rules<'a> {
             }
         }
     }
+}
+
+/// Returns whether the labels of a rule can come from a signal, or from the metrics and rules that are `dependent` on it.
+fn may_repeat(rule: &Rule, signal: Signal, dependent: &BTreeSet<&str>, limits: &Limits) -> bool {
+    if dependent.contains(rule.name.as_str())
+        || rule.labels.values().any(|template| template.contains("query"))
+    {
+        return true;
+    }
+    if rule.language != Language::PromQl {
+        return signal != Signal::Metrics;
+    }
+    let is_of_client = |Matcher { name, op, value }: &Matcher| {
+        name == "__name__"
+            && *op == MatchOp::Equal
+            && !dependent.contains(value.as_str())
+            && !value.starts_with("traces_")
+            && !value.starts_with("logs_")
+    };
+    let reads_only_clients =
+        |plan: Plan| plan.selectors().iter().all(|selector| selector.iter().any(is_of_client));
+    signal == Signal::Metrics
+        || !Plan::instant(&rule.expression, 0, LOOKBACK_MS, limits).is_ok_and(reads_only_clients)
 }
 
 /// The search for the copies of one deletion, before it is committed.
@@ -125,15 +165,21 @@ impl CopySearch<'_> {
     ) -> Result<Option<Deletion>, QueryError> {
         let holder = place.holder;
         let Some(bounds) = self.times_of_copies(holder, rows) else { return Ok(None) };
-        let request = CopiesRequest { holder, time_unix_nano: bounds.clone() };
-        let mut copies = scan(self.read, place.tenant, request).await?;
+        let request = CopiesRequest { holder, time_unix_nano: bounds.clone(), rules: None };
+        let mut copies = scan(self.read, place.tenant, request.clone()).await?;
         match holder {
             Holder::SpanStatistics => {
                 for (name, time) in rows.names.0.iter().filter(|(_, time)| time.end > bounds.start) {
                     copies.add(name, time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS));
                 }
             }
-            Holder::Rules => rules.remove_own_text(place, &mut copies),
+            Holder::Rules => {
+                rules.remove_own_text(place, &mut copies);
+                // A text that such a rule has produced has another origin, like one that remaining rows have.
+                let rules = Some(rules.independent_of(self.deletion.signal, place, &self.read.limits));
+                let independent = scan(self.read, place.tenant, CopiesRequest { rules, ..request }).await?;
+                copies.0.retain(|text, _| !independent.0.contains_key(text));
+            }
             Holder::LogStatistics | Holder::Metadata => {}
         }
 

@@ -245,6 +245,35 @@ async fn recorded_series_lose_only_the_deleted_text() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_line_spares_the_series_recorded_from_metrics() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
+    let time = now() - 600_000_000_000;
+    front.store(&metrics("503", "load", false, [(time, 1.0)]), Way::Grpc).await;
+    front.store(&logs("shop", [(time, format!("got=5xx class={SECRET}"))]), Way::Grpc).await;
+    let rules = json!([
+        { "record": "of_metrics", "expr": r#"label_replace(last_over_time(load[1h]), "class", "${1}xx", "job", "(.)..")"# },
+        { "record": "of_logs", "expr": r#"sum by (class) (count_over_time({service_name="shop"} | logfmt [1h]))"# },
+        { "record": "of_results", "expr": "sum by (class) (of_logs)" },
+    ]);
+    let file = dir.path().join("rules.yaml");
+    std::fs::write(
+        &file,
+        json!({ "groups": [{ "name": "g", "interval": "1s", "rules": rules }] }).to_string(),
+    )
+    .unwrap();
+    front.expect_ctl(&format!("rules load {}", file.display()), 0, &[]);
+    until("the rules are evaluated", async || {
+        let found = front.prometheus_value(r#"count({class=~".+"})"#).await?;
+        if found == 3.0 { Ok(()) } else { Err(found.to_string().into()) }
+    })
+    .await;
+    let preview =
+        front.expect_ctl(r#"delete logs {service_name="shop"}|="key-""#, 1, &["of_logs{", "of_results{"]);
+    assert!(!preview.contains("of_metrics"), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rules_of_other_tenants_lose_the_text_that_no_source_has() {
     let dir = TempDir::new().unwrap();
     let (_node, front) = single_node(&dir.path().join("data"), &[]).await;

@@ -83,6 +83,9 @@ impl Merge for Copies {
 pub struct CopiesRequest {
     pub holder: Holder,
     pub time_unix_nano: Range<u64>,
+    /// If set, only the results of the rules with these names count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<BTreeSet<String>>,
 }
 
 struct SeriesOf(Holder);
@@ -100,6 +103,13 @@ impl SelectSeries for SeriesOf {
 pub(crate) fn copies(context: &LeafContext<'_>, request: &CopiesRequest) -> Result<Copies, QueryError> {
     let mut copies = Copies::default();
     let mut add = |series: &Series, time_unix_nano: Range<u64>| {
+        let rule = match &*series.metric.name {
+            "ALERTS" | "ALERTS_FOR_STATE" => series.attributes.get_str("alertname").unwrap_or_default(),
+            name => name,
+        };
+        if request.rules.as_ref().is_some_and(|rules| !rules.contains(rule)) {
+            return Ok(());
+        }
         let texts = request.holder.texts(series);
         context.budget.reserve(texts.iter().map(|text| copies.add(text, time_unix_nano.clone())).sum())
     };

@@ -73,7 +73,7 @@ fn merged<R: Merge>(store: &TestStore, leaf: impl Fn(&LeafContext<'_>) -> Result
 
 /// Returns the texts of a holder that only the deleted rows have.
 fn erased_texts(store: &TestStore, deletion: &Deletion, holder: Holder) -> BTreeSet<String> {
-    let request = CopiesRequest { holder, time_unix_nano: TIME };
+    let request = CopiesRequest { holder, time_unix_nano: TIME, rules: None };
     let texts = Vec::from_iter(merged(store, |context| copies(context, &request)).0.into_keys());
     let seen = |among| {
         let request = SightingsRequest { deletion: deletion.clone(), holder, texts: texts.clone(), among };
@@ -140,7 +140,7 @@ async fn copies_include_expired_series_with_rollups_but_no_bucket_bounds() {
     let own = [(Tenant::default(), START + 2 * DAY_NANOS), (rollups, 0)].into();
     let floors = Floors { own: [(Signal::Metrics, own)].into(), ..Floors::default() };
     store.store.raise_floors(floors).await.unwrap();
-    let request = CopiesRequest { holder: Holder::Rules, time_unix_nano: 0..u64::MAX };
+    let request = CopiesRequest { holder: Holder::Rules, time_unix_nano: 0..u64::MAX, rules: None };
     let found = merged(&store, |context| copies(context, &request));
     assert_eq!(found.0, [("ada".to_owned(), surrounding_days(TIME))].into());
 }

@@ -66,7 +66,7 @@ pub(super) fn copy_search() -> Vec<Example> {
         SightingsRequest { deletion: deletion.clone(), holder, texts: vec!["cart".into()], among };
     vec![
         ("copies-deleted-rows", DeletedRowsRequest(deletion).into()),
-        ("copies", CopiesRequest { holder, time_unix_nano: TIME }.into()),
+        ("copies", CopiesRequest { holder, time_unix_nano: TIME, rules: None }.into()),
         ("copies-sightings", sightings.into()),
     ]
 }
