@@ -1,5 +1,7 @@
-"""Checks that the expected results of oteld's alert template tests are those of the promtool on PATH."""
+"""Checks that the expected results of oteld's alert template tests are those of the promtool on PATH.
 
+Cases that need a later version of promtool are skipped and listed.
+"""
 import ast
 import json
 import os
@@ -16,8 +18,9 @@ SERIES = {
     "load" + TARGET: "1234.5678",
     'disk{mount="/var"}': "0.5",
     'disk{mount="/"}': "0.75",
-    "latency" + TARGET: "{{schema:0 count:3 sum:6.5 offset:1 buckets:[1 2]}}",
 }
+HISTOGRAMS = {"latency" + TARGET: "{{schema:0 count:3 sum:6.5 offset:1 buckets:[1 2]}}"}
+NEEDS_VERSION_3 = "[3] "
 
 
 def read_cases():
@@ -39,19 +42,19 @@ def promtool(work, *arguments):
 def load_errors(work, cases):
     """Writes one rule file per case, and returns promtool's errors by the number of the case."""
     for number, (metric, template, _) in enumerate(cases):
-        rule = {"alert": f"Case{number}", "expr": metric, "annotations": {"text": template}}
+        rule = {"alert": f"Case{number}", "expr": metric, "annotations": {"text": template.removeprefix(NEEDS_VERSION_3)}}
         (work / f"{number}.yaml").write_text(json.dumps({"groups": [{"name": str(number), "rules": [rule]}]}))
     output = promtool(work, "check", "rules", *(f"{number}.yaml" for number in range(len(cases))))
     return {int(number): error for number, error in re.findall(r'"Case(\d+)": annotation "text": (.*)', output)}
 
 
-def expansions(work, numbers):
+def expansions(work, numbers, series):
     """Returns the annotation of each case. The test expects no alerts, so that promtool prints them all."""
     test = {
         "interval": "1m",
         "external_labels": {"region": "north"},
         "external_url": "http://ops/oteld",
-        "input_series": [{"series": name, "values": value} for name, value in SERIES.items()],
+        "input_series": [{"series": name, "values": value} for name, value in series.items()],
         "alert_rule_test": [{"eval_time": "2m", "alertname": f"Case{number}"} for number in numbers],
     }
     rule_files = [f"{number}.yaml" for number in numbers]
@@ -68,15 +71,23 @@ def main():
     cases = list(read_cases())
     with tempfile.TemporaryDirectory() as directory:
         work = Path(directory)
+        version = re.search(r"version (\S+)", promtool(work, "--version"))[1]
+        is_old = version.startswith("2.")
         errors = load_errors(work, cases)
-        loaded = [number for number in range(len(cases)) if number not in errors]
-        texts = expansions(work, loaded)
+        loaded = [number for number, (metric, _, _) in enumerate(cases)
+                  if number not in errors and not (is_old and metric == "latency")]
+        texts = expansions(work, loaded, SERIES if is_old else SERIES | HISTOGRAMS)
+    skipped = 0
     different = 0
     for number, (_, template, expected) in enumerate(cases):
-        if texts.get(number, "INVALID") != expected:
+        missing = re.search(r'function "(toDuration|now|urlQueryEscape)" not defined', errors.get(number, ""))
+        if missing or is_old and template.startswith(NEEDS_VERSION_3):
+            skipped += 1
+            print(f"skipped, needs {missing[1] if missing else 'promtool 3'}: {template!r}")
+        elif texts.get(number, "INVALID") != expected:
             different += 1
             print(f"DIFFERENT: {template}\n  table:    {expected}\n  promtool: {errors.get(number) or texts[number]}")
-    print(f"promtool: {len(cases) - different} templates agree, {different} differ")
+    print(f"promtool {version}: {len(cases) - skipped - different} templates agree, {different} differ, {skipped} skipped")
     sys.exit(1 if different else 0)
 
 

@@ -53,7 +53,7 @@ fn templates_render_as_in_prometheus() {
             metric = name;
             continue;
         }
-        let line = line.replace('␤', "\n");
+        let line = line.trim_start_matches("[3] ").replace('␤', "\n");
         let (text, expected) = line.split_once(" => ").unwrap();
         let (labels, value) = sample(metric);
         let result = AlertTemplate::parse(text).map(|template| template.render(&context, &labels, &value));
