@@ -20,7 +20,8 @@ from oteld import Oteld, Queries, free_ports  # node/tests/clients
 
 PASSWORD = "the-password-of-the-mail-server"
 SLOW_SECONDS = 20
-SUBJECTS = ["[FIRING:1] Größe", "[RESOLVED] Größe"]
+# The test deletes the rule, so its alert does not count as resolved.
+SUBJECTS = ["[FIRING:1] Größe", "[ENDED] Größe"]
 # The name is not ASCII, and the summary has a line that would end the message if it were sent as it is.
 RULES = """groups:
 - name: mail
@@ -132,6 +133,9 @@ def check(binaries, work):
         (work / "mail.yaml").write_text(RULES, encoding="utf-8")
         otelctl("rules", "load", work / "mail.yaml")
         node.wait("the outage shows", lambda: "starttls: " in otelctl("destinations"))
+        for mailbox in (plain, mailboxes["tls"]):
+            node.wait("the alert arrives", lambda: mailbox.subjects("b"))
+            assert "." in mailbox.messages_to("b")[0].get_content().splitlines()
         otelctl("rules", "delete", "mail.yaml")
         node.wait("the alert resolves", lambda: len(plain.subjects("b")) >= 2)
         assert "gone@example.org: " in (status := otelctl("destinations")) and "full@example.org: " in status, status
@@ -143,7 +147,8 @@ def check(binaries, work):
             first, second = mailbox.messages_to(name)
             assert first["Message-ID"] != second["Message-ID"]
             lines = first.get_content().splitlines()
-            assert "." in lines and f"Alerts: http://127.0.0.1:{query}/ui/alerts?alertname=Gr%C3%B6%C3%9Fe" in lines, lines
+            assert "." in lines or "While it fired: ." in lines, lines
+            assert f"Alerts: http://127.0.0.1:{query}/ui/alerts?alertname=Gr%C3%B6%C3%9Fe" in lines, lines
 
         set_destination("none", plain, "none", others=["corrected", "full", "slow"])
         node.wait("the corrected address gets what it has missed", lambda: plain.subjects("corrected") == SUBJECTS)
