@@ -142,7 +142,9 @@ fn change_from_start_times(window: Window<'_>, kind: Change) -> Option<f64> {
     let start_of = |at: usize| if at == 0 { from_ms } else { Some(times[at - 1]) };
     let slope = |at: usize| start_of(at).map(|from_ms| amount(at) / seconds(from_ms, times[at]));
     let to_end = seconds(times[last], window.end_ms);
-    let is_running = start_of(last).is_some_and(|from_ms| to_end < seconds(from_ms, times[last]) * 1.1);
+    // The only point of a writer is born just before its time, and shows no rate.
+    let is_running = start_of(last).is_some_and(|from_ms| to_end < seconds(from_ms, times[last]) * 1.1)
+        && window.births.binary_search(&(times[last] - 1)).is_err();
 
     // The previous window has extrapolated only a steady rate into the first interval, so a burst in it counts here in full.
     // Timestamps are truncated to milliseconds, so tolerate a start 1 ms before the window.

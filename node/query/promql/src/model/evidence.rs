@@ -118,6 +118,9 @@ pub struct Evidence {
     pub(super) intervals_ms: BTreeMap<Newcomer, i64>,
     /// The newcomers whose total may be older than that export.
     pub(super) old: BTreeSet<Newcomer>,
+    /// The newcomers whose sender gives each series its true start time, so that its exports add nothing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) own_starts: BTreeSet<Newcomer>,
     /// The newcomers whose writer would have exported something without them, or whose previous export may have expired.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) accompanied: BTreeSet<Newcomer>,
@@ -125,11 +128,12 @@ pub struct Evidence {
 
 impl Evidence {
     pub(crate) fn is_empty(&self) -> bool {
-        self.intervals_ms.is_empty() && self.old.is_empty() && self.accompanied.is_empty()
+        self.bytes() == 0
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        (self.intervals_ms.len() + self.old.len() + self.accompanied.len()) * Newcomer::BYTES
+        (self.intervals_ms.len() + self.old.len() + self.own_starts.len() + self.accompanied.len())
+            * Newcomer::BYTES
     }
 
     fn add_interval(&mut self, newcomer: Newcomer, interval_ms: i64) {
@@ -138,7 +142,9 @@ impl Evidence {
     }
 
     fn decides(&self, newcomer: &Newcomer) -> bool {
-        self.intervals_ms.contains_key(newcomer) || self.old.contains(newcomer)
+        self.intervals_ms.contains_key(newcomer)
+            || self.old.contains(newcomer)
+            || self.own_starts.contains(newcomer)
     }
 }
 
@@ -148,6 +154,7 @@ impl Merge for Evidence {
             self.add_interval(newcomer, interval_ms);
         }
         self.old.append(&mut other.old);
+        self.own_starts.append(&mut other.own_starts);
         self.accompanied.append(&mut other.accompanied);
     }
 }
@@ -361,12 +368,13 @@ impl Instrument {
         let has_true_starts = self.starts.iter().any(|start| start.varies);
         for newcomer in self.newcomers {
             let export_ms = self.interval_ms.map(|interval_ms| millis(newcomer.time_unix_nano) - interval_ms);
-            if has_true_starts
-                || self
-                    .departure_ms
-                    .is_some_and(|ms| export_ms.is_none_or(|export_ms| ms + SIMULTANEOUS_MS >= export_ms))
+            if self
+                .departure_ms
+                .is_some_and(|ms| export_ms.is_none_or(|export_ms| ms + SIMULTANEOUS_MS >= export_ms))
             {
                 evidence.old.insert(newcomer);
+            } else if has_true_starts {
+                evidence.own_starts.insert(newcomer);
             } else if let Some(interval_ms) = self.interval_ms {
                 evidence.add_interval(newcomer, interval_ms);
             }

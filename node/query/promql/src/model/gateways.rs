@@ -331,9 +331,18 @@ fn unify(
     // A point whose start time is its own says that the start is unknown, also for the other streams.
     let runs = group.iter().flat_map(|index| &series[*index].runs);
     let unknown = BTreeSet::from_iter(runs.filter_map(|run| run.start_ms.filter(|ms| *ms == run.first_ms)));
+    let mut firsts_ms = BTreeMap::new();
+    for run in group.iter().flat_map(|index| &series[*index].runs).filter(|run| run.start_ms.is_some()) {
+        let first_ms = firsts_ms.entry(run.start_ms).or_insert(run.first_ms);
+        *first_ms = run.first_ms.min(*first_ms);
+    }
     for &index in group {
         let mut one = std::mem::take(&mut series[index]);
-        one.births.retain(|birth_ms| !unknown.contains(birth_ms));
+        // The only point of a stream is not the only one of its writer if another stream has an earlier one.
+        let continued =
+            one.runs.iter().filter(|run| firsts_ms.get(&run.start_ms).is_some_and(|ms| *ms < run.first_ms));
+        let false_births = BTreeSet::from_iter(continued.map(|run| run.first_ms - 1));
+        one.births.retain(|birth_ms| !unknown.contains(birth_ms) && !false_births.contains(birth_ms));
         series[index] =
             LeafSeries { labels: labels.clone(), stream, source, writers: Extent::default(), ..one };
     }

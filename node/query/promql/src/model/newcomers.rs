@@ -15,6 +15,7 @@ use oteld_query_foundation::leaf::Merge;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::MARGIN_MS;
 use super::evidence::{Evidence, Inquiry, Question};
 use super::instants::millis;
 use crate::translate::{has_own_instance, instance, job};
@@ -80,9 +81,12 @@ pub(super) enum Birth {
     After(i64),
     /// The writer has no other series, and an SDK sends no empty exports.
     Unseen,
+    /// It started within the margin, but its first points may be in another stream or shard.
+    Elsewhere,
 }
 
-/// The time of the last export that lacked each newcomer, in Unix milliseconds. Its own time stands for `Birth::Unseen`.
+/// The time of the last export that lacked each newcomer, in Unix milliseconds. Its own time stands for `Birth::Unseen`,
+/// and its start time for `Birth::Elsewhere`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Births(BTreeMap<Newcomer, i64>);
 
@@ -98,7 +102,9 @@ impl Births {
 
     pub(super) fn of(&self, newcomer: &Newcomer) -> Option<Birth> {
         let export_ms = *self.0.get(newcomer)?;
-        Some(if export_ms < millis(newcomer.time_unix_nano) {
+        Some(if export_ms == millis(newcomer.start_unix_nano) {
+            Birth::Elsewhere
+        } else if export_ms < millis(newcomer.time_unix_nano) {
             Birth::After(export_ms)
         } else {
             Birth::Unseen
@@ -132,7 +138,7 @@ impl BirthSearch {
     }
 
     pub fn advance(&mut self, replies: Vec<SamplesReply>) {
-        let Evidence { intervals_ms, old, accompanied } =
+        let Evidence { intervals_ms, old, own_starts, accompanied } =
             Evidence::merge_all(replies.into_iter().map(|reply| reply.evidence).collect());
         let first = self.inquiry.take().filter(|asked| asked.question == Question::PreviousExport);
         for newcomer in first.iter().flat_map(|asked| asked.newcomers.difference(&accompanied)) {
@@ -146,11 +152,17 @@ impl BirthSearch {
                 self.births.0.insert(newcomer, export_ms);
             }
         }
-        self.births.0.retain(|newcomer, _| !old.contains(newcomer));
+        self.births.0.retain(|newcomer, _| !old.contains(newcomer) && !own_starts.contains(newcomer));
 
         // After an outage, every series is a newcomer. Only the few that remain are worth a look far back.
         if first.is_some() {
             self.inquiry = Inquiry::new(Question::EarlierPoints, self.births.0.keys().copied().collect());
+        }
+        for newcomer in old {
+            let start_ms = millis(newcomer.start_unix_nano);
+            if millis(newcomer.time_unix_nano) - start_ms < MARGIN_MS {
+                self.births.0.insert(newcomer, start_ms);
+            }
         }
     }
 

@@ -101,7 +101,8 @@ pub(super) fn is_receiver(scope_name: &str) -> bool {
 /// The outcome for some points of one lane.
 #[derive(Default)]
 pub(super) struct Resets {
-    /// The believed start times, in Unix milliseconds. Each is later than the preceding point.
+    /// The believed start times, in Unix milliseconds. Each is later than the preceding point. That of a writer's only point is
+    /// the millisecond before it, so that every range with the point has its whole value.
     pub births: Vec<i64>,
     /// The points that may have begun later, and whose birth is not among the known ones.
     pub newcomers: Vec<Newcomer>,
@@ -120,28 +121,32 @@ impl Resets {
         for (row, birth_ms) in rows.filter_map(|row| Some((row, claimed_birth(lane, row)?))) {
             cancellation_point();
             let Some(point) = Reading::of(lane, row) else { continue };
+            let mut export_ms = None;
+            let mut is_continued = false;
             if let Some(newcomer) = newcomer(lane, point, birth_ms) {
-                let export_ms = match known_births.of(&newcomer) {
-                    Some(Birth::After(export_ms)) if is_old_total(lane, point, export_ms) => {
-                        resets.doubts.push((export_ms, Doubt::OldTotal));
-                        None
+                match known_births.of(&newcomer) {
+                    Some(Birth::After(after_ms)) if is_old_total(lane, point, after_ms) => {
+                        resets.doubts.push((after_ms, Doubt::OldTotal));
                     }
-                    Some(Birth::After(export_ms)) => Some(export_ms),
-                    Some(Birth::Unseen) => silent_export_ms(lane, point),
-                    None => {
-                        resets.newcomers.push(newcomer);
-                        None
-                    }
-                };
-                if let Some(export_ms) = export_ms {
-                    resets.births.push(export_ms.max(birth_ms));
-                    continue;
+                    Some(Birth::After(after_ms)) => export_ms = Some(after_ms),
+                    Some(Birth::Unseen) => export_ms = silent_export_ms(lane, point),
+                    Some(Birth::Elsewhere) => is_continued = true,
+                    None => resets.newcomers.push(newcomer),
                 }
             }
-            match doubt(lane, point, birth_ms) {
-                Some(doubt) => resets.doubts.push((birth_ms, doubt)),
-                None => resets.births.push(birth_ms),
+            if export_ms.is_none()
+                && let Some(doubt) = doubt(lane, point, birth_ms)
+            {
+                resets.doubts.push((birth_ms, doubt));
+                continue;
             }
+            // Beyond the margin, earlier points may have counted a part of the value.
+            let is_first = export_ms.is_some() || !is_continued && point.time_ms - birth_ms < MARGIN_MS;
+            resets.births.push(if is_first && is_only_point(lane, point, birth_ms) {
+                point.time_ms - 1
+            } else {
+                export_ms.map_or(birth_ms, |export_ms| export_ms.max(birth_ms))
+            });
         }
         resets
     }
@@ -170,19 +175,30 @@ fn claimed_birth(lane: &SeriesSamples<'_>, row: usize) -> Option<i64> {
 /// Returns the first point of a writer as a newcomer, if the writer may have exported since `birth_ms`.
 fn newcomer(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Newcomer> {
     let age_seconds = (point.time_ms - birth_ms) as f64 / 1e3;
-    let continues_previous = point
-        .row
-        .checked_sub(1)
-        .is_some_and(|previous| birth_ms - millis(lane.times_unix_nano[previous]) <= 1);
     if point.count == 0.0 || age_seconds <= FIRST_EXPORT_SECONDS || is_relayed(lane.series) {
         return None;
     }
-    let next = steps(lane, point.row..lane.rows().end.min(point.row + 2)).find(|next| !next.changes_start());
-    let is_late = match next.filter(|next| next.to.time_ms - point.time_ms < MARGIN_MS) {
+    let is_late = match next_step(lane, point) {
         Some(next) => age_seconds > FIRST_EXPORT_INTERVALS * next.seconds(),
-        None => !continues_previous,
+        None => !continues_previous(lane, point, birth_ms),
     };
     is_late.then(|| Newcomer::new(lane.series, lane.times_unix_nano[point.row], point.start_unix_nano))
+}
+
+/// Returns whether a point is like that of a short job, which exports its own events once, when it ends.
+fn is_only_point(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> bool {
+    next_step(lane, point).is_none() && !continues_previous(lane, point, birth_ms) && !is_relayed(lane.series)
+}
+
+/// Returns the step to the next point of the writer of `point`, if that is within the margin.
+fn next_step(lane: &SeriesSamples<'_>, point: Reading) -> Option<Step> {
+    let next = steps(lane, point.row..lane.rows().end.min(point.row + 2)).next()?;
+    (!next.changes_start() && next.to.time_ms - point.time_ms < MARGIN_MS).then_some(next)
+}
+
+/// Returns whether a counter restarted at the point before `point`.
+fn continues_previous(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> bool {
+    point.row.checked_sub(1).is_some_and(|previous| birth_ms - millis(lane.times_unix_nano[previous]) <= 1)
 }
 
 /// Returns whether a newcomer was counting before `export_ms`, although that export lacked it. Such a counter keeps rising at
@@ -255,9 +271,9 @@ fn doubt(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Doub
 /// are unrelated, so it means nothing that one is not less than the other.
 fn follows_single_point(steps: &[Step], restart: &Step) -> bool {
     let Step { from, to } = restart;
-    let is_only_point = match steps.iter().find(|step| step.to.row == from.row) {
+    let is_single = match steps.iter().find(|step| step.to.row == from.row) {
         Some(earlier) => earlier.changes_start(),
         None => from.start_ms.is_some_and(|start_ms| to.time_ms - start_ms < MARGIN_MS),
     };
-    is_only_point && !(steps.len() >= RISING_STEPS_MIN && steps.iter().all(Step::rises))
+    is_single && !(steps.len() >= RISING_STEPS_MIN && steps.iter().all(Step::rises))
 }

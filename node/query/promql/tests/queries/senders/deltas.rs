@@ -1,4 +1,4 @@
-//! The change of a delta series in a range depends only on the points in and near that range.
+//! The change of a delta series, or of the counters of jobs, in a range depends only on the points in and near that range.
 
 use oteld_columnar::model::{
     ExponentialBuckets, ExponentialHistogram, MetricKind, Point, PointValue, Temporality,
@@ -6,7 +6,7 @@ use oteld_columnar::model::{
 use oteld_promql::{Data, Sample};
 use proptest::prelude::*;
 
-use crate::world::{DELTA, START, World};
+use crate::world::{COUNTER, DELTA, START, World};
 
 const EXPONENTIAL: MetricKind = MetricKind::ExponentialHistogram { temporality: Temporality::Delta };
 const STEP: i64 = 130;
@@ -150,6 +150,41 @@ proptest! {
         let sum: f64 = ranges.sum();
         let expected = f64::from(45 * steady + bursts.iter().sum::<i32>());
         prop_assert!((sum - expected).abs() < 1e-6, "{sum} instead of {expected}");
+    }
+
+    #[test]
+    fn adjacent_ranges_count_the_only_point_of_each_job_once(
+        jobs in prop::collection::vec((1..400_i64, 1..440_i64, 1..1000_i64), 1..5),
+        (is_sdk, has_id, has_sibling) in any::<(bool, bool, bool)>(),
+        range in prop::sample::select(&[60, 300, 900]),
+        offset in 0..60_i64,
+    ) {
+        let mut world = World::default();
+        world.resource.extend(is_sdk.then_some(("telemetry.sdk.language", "python")));
+        world.resource.extend(has_id.then_some(("service.instance.id", "a")));
+        let mut end = 60;
+        let mut points = Vec::new();
+        for (pause, duration, amount) in &jobs {
+            let start_time_unix_nano = (START + end + pause) as u64 * 1_000_000_000;
+            end += pause + duration;
+            points.push(Point { start_time_unix_nano, ..World::point(end as f64, PointValue::Int(*amount)) });
+        }
+        world.add("c", "", COUNTER, &[("status", "ok")], points.clone());
+        if has_sibling {
+            // Every other series is on the same leaf, as the series of one metric are.
+            world.add("other", "", COUNTER, &[], points.clone());
+            points.iter_mut().for_each(|point| point.start_time_unix_nano += 1000);
+            world.add("c", "", COUNTER, &[("status", "failed")], points);
+        }
+
+        let query = format!("sum(increase(c_total{{status='ok'}}[{range}s]))");
+        let ends = (offset..end + range).step_by(range as usize);
+        let alone = Vec::from_iter(ends.filter_map(|seconds| instant(&world, &query, seconds)));
+        prop_assert_eq!(alone.iter().sum::<f64>(), jobs.iter().map(|job| job.2).sum::<i64>() as f64);
+        let Data::Matrix(matrix) = world.range(&query, offset, end + range - 1, range).unwrap().data else {
+            panic!("{query} is not a matrix")
+        };
+        prop_assert_eq!(Vec::from_iter(matrix[0].samples.iter().map(|(_, value)| *value)), alone);
     }
 }
 

@@ -163,6 +163,24 @@ fn anonymous_replicas_through_shared_gateways_count_once_each() {
 }
 
 #[test]
+fn the_only_point_of_a_gateway_is_no_job() {
+    for id in ["i", ""] {
+        let mut world = World::default();
+        for (host, at) in [("a", 60), ("b", 120), ("c", 180)] {
+            world.resource = vec![("service.name", "shop"), ("host.name", host)];
+            world.resource.extend((!id.is_empty()).then_some(("service.instance.id", id)));
+            world.add("m", "", COUNTER, &[], vec![point(0, at, 7)]);
+        }
+        assert_eq!(world.query("sum(increase(m_total[5m]))", 330.0), "{} 7", "{id}");
+        let later = "sum(increase(m_total[5m])) or vector(0)";
+        assert!(
+            world.query(later, 450.0) == "{} 0"
+                || id.is_empty() && warns(&world, later, 450.0, "same start time")
+        );
+    }
+}
+
+#[test]
 fn hosts_that_started_together_get_no_warning() {
     let mut world = World::default();
     for host in ["a", "b"] {
