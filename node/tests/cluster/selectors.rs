@@ -366,15 +366,18 @@ async fn selectors_and_label_policies_never_grant_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn negative_selector_hides_the_results_of_rules() {
+async fn selector_hides_the_results_of_rules_unless_it_names_them() {
     let server = Server::start(now(), true).await;
     let expr = r#"sum by (owner) (count_over_time({k8s_namespace_name="bank"} | logfmt [2h]))"#;
+    // The points of the bank name the namespace `shop`.
+    let of_points = "max by (k8s_namespace_name, route) (last_over_time(load[2h]))";
     let rules = json!([
         { "alert": "Unlabeled", "expr": expr },
         { "alert": "Routed", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
         { "record": "lines", "expr": expr },
         { "record": "routed_lines", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
         { "record": "owner:lines:2h", "expr": expr, "labels": { "k8s_namespace_name": "monitoring" } },
+        { "record": "loads", "expr": of_points, "language": "promql" },
     ]);
     let file = json!({ "groups": [{ "name": "all", "interval": "1s", "rules": rules }] }).to_string();
     let load = json!({ "tenant": "default", "load": { "rules.yaml": file } });
@@ -382,17 +385,18 @@ async fn negative_selector_hides_the_results_of_rules() {
 
     let token = server.create_token(&SELECTORS[..1]).await;
     let with_unlabeled = server.create_token(&SELECTORS).await;
+    let positive = server.create_token(&[r#"{k8s_namespace_name=~"shop|monitoring"}"#]).await;
     let alerts = ["ALERTS{alertname='Unlabeled'}", "ALERTS{alertname='Routed'}"];
-    for query in alerts.into_iter().chain(["lines", "routed_lines", "owner:lines:2h"]) {
+    for query in alerts.into_iter().chain(["lines", "routed_lines", "owner:lines:2h", "loads"]) {
         let path = format!("/api/v1/query?query={query}");
         responds(server.request(Method::GET, &path, ADMIN_TOKEN), "bank-team").await;
-        for token in [&token, &with_unlabeled] {
+        for token in [&token, &with_unlabeled, &positive] {
             let restricted = answer(server.request(Method::GET, &path, token)).await;
             assert!(restricted.contains(r#""result":[]"#), "{query}: {restricted}");
         }
         server.node.store().unwrap().flush().await.unwrap();
     }
-    let named = server.create_token(&[r#"{k8s_namespace_name="monitoring"}"#]).await;
+    let named = server.create_token(&[r#"{k8s_namespace_name="monitoring", __rule__="routed_lines"}"#]).await;
     responds(server.request(Method::GET, "/api/v1/query?query=routed_lines", &named), "bank-team").await;
     server.node.stop().await;
 }

@@ -17,6 +17,9 @@ use super::{RULE_RESULT_KEY, Restriction};
 /// Each leaf request compiles them again.
 const REGEXES_MAX: usize = 32;
 
+/// The matcher by which a selector names the results of rules. It tests the metric name, and permits no other rows.
+const RULE_LABEL: &str = "__rule__";
+
 /// One matcher of a selector.
 struct Condition {
     label: String,
@@ -28,25 +31,33 @@ struct Condition {
 }
 
 /// How the labels of a row came about.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+#[derive(Clone, Copy)]
+enum Origin<'a> {
     Sender,
-    /// A rule can copy any row's text into a result, and set its other labels freely.
-    Rule,
+    /// A rule can copy any row's text into the metric `name`, and set its other labels freely.
+    Rule {
+        name: &'a str,
+        /// A rule of oteld reads hidden rows, whose point attributes or text can give a result any label. The rules of
+        /// another server read only labels, which decide access to their inputs too.
+        is_own: bool,
+    },
 }
 
-impl Origin {
+impl<'a> Origin<'a> {
     /// The results of another server's rules have no mark, but Prometheus reserves colons for their names.
-    fn of(series: &Series) -> Self {
+    fn of(series: &'a Series) -> Self {
         let name = &*series.metric.name;
-        let is_result = series.metric.metadata.get(RULE_RESULT_KEY).is_some()
-            || name.contains(':')
-            || ["ALERTS", "ALERTS_FOR_STATE"].contains(&name);
-        if is_result { Origin::Rule } else { Origin::Sender }
+        let is_own = series.metric.metadata.get(RULE_RESULT_KEY).is_some();
+        let is_result = is_own || name.contains(':') || ["ALERTS", "ALERTS_FOR_STATE"].contains(&name);
+        if is_result { Origin::Rule { name, is_own } } else { Origin::Sender }
     }
 }
 
 impl Condition {
+    fn names_results(&self) -> bool {
+        self.label == RULE_LABEL
+    }
+
     /// Tests the value of the label among `pairs`; `None` if it has none. If several keys have that label, all must match.
     fn test<'a>(&self, pairs: impl Iterator<Item = (&'a str, impl AsRef<str>)>) -> Option<bool> {
         let own = pairs.filter(|(key, value)| label_name(key) == self.label && !value.as_ref().is_empty());
@@ -98,15 +109,24 @@ impl Filter {
     }
 
     /// Tests the attributes of `resource`, or else the `labels`: remote write sends nearly all attributes as labels.
-    fn permits(&self, resource: &Resource, origin: Origin, labels: impl FnOnce() -> Labels) -> bool {
+    fn permits(&self, resource: &Resource, origin: Origin<'_>, labels: impl FnOnce() -> Labels) -> bool {
         let labels = LazyCell::new(labels);
-        let holds = |condition: &Condition| {
-            let attributes = resource.attributes.iter().map(|(key, value)| (key, value_text(value)));
-            let verdict = condition.test(attributes).or_else(|| condition.test(labels.iter()));
-            (origin == Origin::Sender || condition.is_positive)
-                && verdict.unwrap_or(condition.permits_absence)
+        let holds = |condition: &Condition| match origin {
+            Origin::Rule { .. } if !condition.is_positive => false,
+            Origin::Rule { name, .. } if condition.names_results() => condition.matcher.matches_value(name),
+            Origin::Sender if condition.names_results() => false,
+            _ => {
+                let attributes = resource.attributes.iter().map(|(key, value)| (key, value_text(value)));
+                let verdict = condition.test(attributes).or_else(|| condition.test(labels.iter()));
+                verdict.unwrap_or(condition.permits_absence)
+            }
         };
-        self.policies.iter().all(|selectors| selectors.iter().any(|selector| selector.iter().all(holds)))
+        let needs_name = matches!(origin, Origin::Rule { is_own: true, .. });
+        let permits = |selector: &Selector| {
+            (!needs_name || selector.is_empty() || selector.iter().any(Condition::names_results))
+                && selector.iter().all(holds)
+        };
+        self.policies.iter().all(|selectors| selectors.iter().any(permits))
     }
 }
 
@@ -132,15 +152,18 @@ fn compile(text: &str, limits: &Limits) -> Result<Selector, QueryError> {
     };
     let mut selector = Selector::new();
     for matcher in matchers {
-        if is_derived(&matcher.name) {
-            return Err(invalid(&format!("`{}` is not an attribute", matcher.name)));
-        }
-        let label = label_name(&matcher.name).into_owned();
         let permits_absence = matcher.op == MatchOp::Equal && matcher.value.is_empty();
+        let is_positive = matches!(matcher.op, MatchOp::Equal | MatchOp::Regex) && !permits_absence;
+        let label = match &*matcher.name {
+            RULE_LABEL if is_positive => RULE_LABEL.to_owned(),
+            RULE_LABEL => return Err(invalid("`__rule__` needs `=` or `=~`, and a metric name")),
+            name if is_derived(name) => return Err(invalid(&format!("`{name}` is not an attribute"))),
+            name => label_name(name).into_owned(),
+        };
         selector.push(Condition {
             label,
             permits_absence,
-            is_positive: matches!(matcher.op, MatchOp::Equal | MatchOp::Regex) && !permits_absence,
+            is_positive,
             matcher: Matchers::new(&[matcher]).map_err(|error| invalid(&error.message))?,
         });
     }
@@ -256,6 +279,29 @@ mod tests {
     }
 
     #[test]
+    fn results_of_own_rules_need_a_selector_that_names_them() {
+        let marked =
+            Metric { metadata: [(RULE_RESULT_KEY, "true")].into_iter().collect(), ..untyped_metric("a:b") };
+        let result = remote_written(marked, &[("team", "shop")]);
+        for (selector, expected) in [
+            (r#"{team="shop"}"#, false),
+            (r#"{team=~".+"}"#, false),
+            ("{}", true),
+            (r#"{team="shop", __rule__="a:b"}"#, true),
+            (r#"{__rule__=~"a:.*"}"#, true),
+            (r#"{team="shop", __rule__="other"}"#, false),
+            (r#"{team="bank", __rule__="a:b"}"#, false),
+            (r#"{team!="bank", __rule__="a:b"}"#, false),
+        ] {
+            assert_eq!(filter(&[&[selector]]).unwrap().permits_series(&result), expected, "{selector}");
+        }
+
+        let any_result = filter(&[&[r#"{__rule__=~".+"}"#]]).unwrap();
+        assert!(!any_result.permits_series(&remote_written(untyped_metric("m"), &[(RULE_LABEL, "m")])));
+        assert!(!any_result.permits_resource(&resource(&[(RULE_LABEL, "m")])));
+    }
+
+    #[test]
     fn declared_metadata_needs_a_series_of_its_family() {
         for (family, kind, name, expected) in [
             ("orders_total", "counter", "orders_total", true),
@@ -287,6 +333,7 @@ mod tests {
             "{\"a\"}",
             "{original___tenant_id__=\"\"}",
             "{le!=\"1\"}",
+            "{__rule__!=\"a\"}",
         ] {
             let error = filter(&[&["{}", text]]).err().unwrap_or_else(|| panic!("{text} is accepted"));
             assert!(error.message.contains("invalid access selector"), "{error}");
