@@ -46,14 +46,13 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                     let builder = &mut columns.builder;
                     fields.clear();
                     builder.put_log(&mut fields, &record);
-                    let times_unix_nano = [record.time_unix_nano, record.observed_time_unix_nano];
-                    let fingerprint = Fingerprint {
+                    let mut fingerprint = Fingerprint {
                         block,
                         hash: xxh3_64_with_seed(&fields, stream.id.0 as u64),
-                        times_unix_nano,
-                        has_uid: times_unix_nano != [0; 2] && uid(builder, &record).is_some(),
+                        times_unix_nano: [record.time_unix_nano, record.observed_time_unix_nano],
+                        has_uid: false,
                     };
-                    decoder.identify(builder, stream.id, &mut record, &fingerprint, ordinal);
+                    decoder.identify(builder, stream.id, &mut record, &mut fingerprint, ordinal);
                     builder.push_log(&stream, &record);
                     fingerprints.push(fingerprint);
                 }
@@ -108,12 +107,13 @@ fn has_precise_observed_time(record: &LogCells) -> bool {
 
 impl Decoder<'_> {
     /// Sets the deduplication key of the record at `ordinal` in the request, and the times that come from its arrival.
+    /// Notes in `fingerprint` whether a uid determines the key.
     fn identify(
         &mut self,
         builder: &RecordBuilder,
         stream: StreamId,
         record: &mut LogCells,
-        fingerprint: &Fingerprint,
+        fingerprint: &mut Fingerprint,
         ordinal: u32,
     ) {
         record.request = self.occurrence.id;
@@ -125,8 +125,9 @@ impl Decoder<'_> {
             self.uses_arrival_time = true;
             return;
         }
-        if fingerprint.has_uid {
-            let key = match uid(builder, record).and_then(ImportUid::parse) {
+        if let Some(uid) = uid(builder, record) {
+            fingerprint.has_uid = true;
+            let key = match ImportUid::parse(uid) {
                 Some(uid) => {
                     // The uid would only take space, and make each record a series of its own in LogQL.
                     record.attributes.retain(|attribute| builder.attribute(*attribute).0 != UID_ATTRIBUTE);
