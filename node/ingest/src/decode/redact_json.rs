@@ -2,9 +2,8 @@
 //!
 //! The rest of the text stays as it is. A line that is cut off or malformed is redacted as far as it is JSON.
 
-use std::fmt::Write;
-
 use oteld_types::policy::{KeyAction, MASK, Redactor};
+use serde_json::json;
 
 use super::json::lexer::{Lexer, ParseError, Token};
 use super::{DecodeError, Decoder};
@@ -54,9 +53,9 @@ impl Rewriter<'_> {
         let start = self.lexer.position();
         match (first, action) {
             (Some(b'[' | b'{' | b'"'), _) if depth >= DEPTH_MAX => {
-                self.skip_and_replace(start, &quoted(MASK))
+                self.skip_and_replace(start, &json!(MASK).to_string())
             }
-            (Some(b'{'), Some(_)) => self.skip_and_replace(start, &quoted(MASK)),
+            (Some(b'{'), Some(_)) => self.skip_and_replace(start, &json!(MASK).to_string()),
             (Some(b'{'), None) => self.members(depth),
             (Some(b'['), _) => {
                 self.lexer.value()?;
@@ -72,7 +71,7 @@ impl Rewriter<'_> {
                 if let Token::String(text) = self.lexer.value()?
                     && let Some(redacted) = redact(self.redactor, &self.path, &text, depth + 1)
                 {
-                    self.replace(start, &quoted(&redacted));
+                    self.replace(start, &json!(redacted).to_string());
                 }
                 Ok(())
             }
@@ -118,7 +117,7 @@ impl Rewriter<'_> {
             Ok(_) => self.redactor.hash(&self.text.as_bytes()[start..self.lexer.position()]),
             Err(error) => return Err(self.cut(start, error)),
         };
-        self.replace(start, &quoted(&hash));
+        self.replace(start, &json!(hash).to_string());
         Ok(())
     }
 
@@ -142,17 +141,4 @@ impl Rewriter<'_> {
         self.output.push_str(replacement);
         self.copied = self.lexer.position();
     }
-}
-
-/// Returns a JSON string.
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(character.escape_default()),
-            ..' ' => _ = write!(quoted, "\\u{:04x}", u32::from(character)),
-            _ => quoted.push(character),
-        }
-    }
-    quoted + "\""
 }
