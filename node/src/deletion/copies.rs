@@ -18,46 +18,68 @@ use oteld_types::tombstone::{Deletion, Tombstone, Tombstones};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::copy_search::CopySearch;
+use super::copy_search::{CopySearch, Searched};
 use super::plan::Plan;
 use super::{Deletions, lift, status};
 use crate::admin::verdict::ClusterReport;
 use crate::gatherer::AdminError;
 
-/// A companion also covers this time after its creation, in which fronts may still write copies.
+/// A companion also covers this time after its commit, in which fronts may still write copies.
 const IN_FLIGHT_NANOS: u64 = 5_000_000_000;
 
 impl Deletions {
     /// Returns the command that adds the tombstone of a plan. That of a request also adds its companions.
-    pub(super) async fn command(&self, plan: &Plan) -> Result<Command, AdminError> {
+    pub(super) async fn command(&self, plan: &Plan) -> Result<(Command, Searched), AdminError> {
         let deletion = plan.deletion();
         let state = self.gatherer.meta.state();
-        let add = |deletion: Deletion, created_unix_nano, unsettled| Command::AddTombstone {
-            deletion: deletion.into(),
+        let add = |created_unix_nano, unsettled| Command::AddTombstone {
+            deletion: deletion.clone().into(),
             created_unix_nano,
             unsettled,
         };
         if !deletion.is_request() || !state.supports(Feature::Tombstones) {
-            return Ok(add(deletion.clone(), plan.now_unix_nano(), None));
+            return Ok((add(plan.now_unix_nano(), None), Searched::default()));
         }
         let started = Instant::now();
         let search = CopySearch { read: &self.read, state: &state, deletion };
         let rows = search.deleted_rows().await.map_err(explain)?;
         let deleted = self.counted_times(plan, &rows).await?;
-        let companions = search.companions(&rows).await.map_err(explain)?;
+        let (companions, searched) = search.companions(&rows).await.map_err(explain)?;
         let created_unix_nano = plan.now_unix_nano() + started.elapsed().as_nanos() as u64;
 
-        let mut commands = vec![add(deletion.clone(), created_unix_nano, Some(deleted))];
-        for mut companion in companions {
-            companion.time_unix_nano.end =
-                companion.time_unix_nano.end.min(created_unix_nano + IN_FLIGHT_NANOS);
-            if !companion.time_unix_nano.is_empty() {
-                commands.push(add(companion, created_unix_nano, Some(Vec::new())));
-            }
-        }
+        let mut commands = vec![add(created_unix_nano, Some(deleted))];
+        commands.extend(add_companions(companions, created_unix_nano, created_unix_nano));
         let command = Command::Each { commands };
         check_room(&state, &command)?;
-        Ok(command)
+        Ok((command, searched))
+    }
+
+    /// Adds the companions for the texts that fronts have first copied after the search, and before they knew the tombstone.
+    pub(super) async fn erase_late_copies(
+        &self,
+        tombstone: &Tombstone,
+        searched: &Searched,
+    ) -> Result<(), AdminError> {
+        if searched.is_empty() {
+            return Ok(());
+        }
+        self.await_report(|report| {
+            let mut fronts = report.own.values().filter(|own| own.front_tombstone_revision.is_some());
+            fronts.all(|own| own.oldest_tombstone_revision >= tombstone.id)
+        })
+        .await;
+        let state = self.gatherer.meta.state();
+        let search = CopySearch { read: &self.read, state: &state, deletion: &tombstone.deletion };
+        let companions = search.late_companions(searched, tombstone.created_unix_nano).await?;
+        if companions.is_empty() {
+            return Ok(());
+        }
+        let now_unix_nano = self.gatherer.agreed_now().await?;
+        let commands = add_companions(companions, tombstone.created_unix_nano, now_unix_nano);
+        let command = Command::Each { commands };
+        check_room(&state, &command)?;
+        let revision = self.commit_revision(command).await?;
+        self.await_applied(tombstone.id, revision).await
     }
 
     /// Returns the companions that a plan would get, with time ranges that can end in the future.
@@ -67,7 +89,8 @@ impl Deletions {
             return Ok(Vec::new());
         }
         let search = CopySearch { read: &self.read, state, deletion: plan.deletion() };
-        search.companions(&search.deleted_rows().await.map_err(explain)?).await.map_err(explain)
+        let rows = search.deleted_rows().await.map_err(explain)?;
+        Ok(search.companions(&rows).await.map_err(explain)?.0)
     }
 
     /// Lifts the companions that are erased, and whose text no front can still write.
@@ -81,6 +104,19 @@ impl Deletions {
         let ids = BTreeSet::from_iter(finished.map(|companion| companion.id));
         if ids.is_empty() { Ok(()) } else { self.lift(ids).await }
     }
+}
+
+/// Returns the commands that add the companions of the deletion that was created at `created_unix_nano`.
+fn add_companions(companions: Vec<Deletion>, created_unix_nano: u64, now_unix_nano: u64) -> Vec<Command> {
+    let add = |mut companion: Deletion| {
+        companion.time_unix_nano.end = companion.time_unix_nano.end.min(now_unix_nano + IN_FLIGHT_NANOS);
+        (!companion.time_unix_nano.is_empty()).then(|| Command::AddTombstone {
+            deletion: companion.into(),
+            created_unix_nano,
+            unsettled: Some(Vec::new()),
+        })
+    };
+    companions.into_iter().filter_map(add).collect()
 }
 
 /// Clears a front's cache of series after each request that deletes metrics, until the channel closes. A write takes the whole
@@ -139,7 +175,7 @@ pub(super) fn companions_of<'a>(
     let later = &tombstones.list[tombstones.list.partition_point(|of| of.id <= deletion.id)..];
     later
         .iter()
-        .take_while(|of| of.created_unix_nano == deletion.created_unix_nano)
+        .filter(|of| of.created_unix_nano == deletion.created_unix_nano)
         .filter(|of| of.lifted_unix_nano().is_none() && is_companion(of) && !is_companion(deletion))
 }
 

@@ -1,4 +1,4 @@
-//! Finds the companions of a deletion before it is committed (`docs/design/derived-data.md`).
+//! Finds the companions of a deletion (`docs/design/derived-data.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,6 +23,8 @@ use crate::read::leaf_client::ReadState;
 const STATISTICS_DELAY_NANOS: u64 = IDLE_NANOS + 2 * Minute::NANOS;
 /// A row up to this long before a copy can be its source.
 const SOURCE_AGE_NANOS_MAX: u64 = Window::NANOS;
+/// The search after the commit reads the copies up to this long before the deletion. Older ones that are new stem from imports.
+const LATE_COPY_AGE_NANOS_MAX: u64 = Window::NANOS;
 /// The total length of the texts in one search, in bytes.
 const SEARCH_BYTES: usize = 128 << 10;
 /// The most texts of one companion. Their hashes take a fifth of the room for the queries of all tombstones.
@@ -65,10 +67,14 @@ impl<'a> Rules<'a> {
         sources
     }
 
+    /// Returns the rules of the tenants whose rows a place can repeat.
+    fn of_sources(&self, place: &Place<'_>) -> Vec<&Rule> {
+        place.sources.iter().flat_map(|tenant| self.groups(tenant)).flat_map(|group| &group.rules).collect()
+    }
+
     /// Returns the names of the rules whose labels cannot come from a signal, not even through the results of other rules.
     fn independent_of(&self, signal: Signal, place: &Place<'_>, limits: &Limits) -> BTreeSet<String> {
-        let groups = place.sources.iter().flat_map(|tenant| self.groups(tenant));
-        let mut independent = Vec::from_iter(groups.flat_map(|group| &group.rules));
+        let mut independent = self.of_sources(place);
         let mut dependent = BTreeSet::from(["ALERTS", "ALERTS_FOR_STATE", ANOMALY_METRIC]);
         loop {
             let found = Vec::from_iter(
@@ -120,7 +126,30 @@ fn may_repeat(rule: &Rule, signal: Signal, dependent: &BTreeSet<&str>, limits: &
         || !Plan::instant(&rule.expression, 0, LOOKBACK_MS, limits).is_ok_and(reads_only_clients)
 }
 
-/// The search for the copies of one deletion, before it is committed.
+/// Returns whether a rule can produce label values that are in none of its rows.
+fn rewrites_labels(rule: &Rule) -> bool {
+    let functions = ["label_replace", "label_join", "label_format", "line_format", "count_values"];
+    functions.iter().any(|name| rule.expression.contains(name))
+        || rule.labels.values().any(|template| template.contains("{{"))
+}
+
+/// What a search has read before the commit.
+#[derive(Default)]
+pub(super) struct Searched(BTreeMap<(Holder, String), SearchedPlace>);
+
+struct SearchedPlace {
+    time_unix_nano: Range<u64>,
+    /// The hashes of the texts that the deletion leaves.
+    spared: BTreeSet<u64>,
+}
+
+impl Searched {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The search for the copies of one deletion.
 pub(super) struct CopySearch<'a> {
     pub read: &'a ReadState,
     pub state: &'a ClusterState,
@@ -132,12 +161,72 @@ impl CopySearch<'_> {
         scan(self.read, &self.deletion.tenant, DeletedRowsRequest(self.deletion.clone())).await
     }
 
-    /// Returns the companions. Their time ranges can end in the future.
-    pub(super) async fn companions(&self, rows: &DeletedRows) -> Result<Vec<Deletion>, QueryError> {
+    /// Returns the companions of a deletion that is not committed. Their time ranges can end in the future.
+    pub(super) async fn companions(
+        &self,
+        rows: &DeletedRows,
+    ) -> Result<(Vec<Deletion>, Searched), QueryError> {
         let rules = Rules::decode(self.state);
         let mut companions = Vec::new();
+        let mut searched = Searched::default();
         for place in self.places(&rules) {
-            companions.extend(self.companion(&place, &rules, rows).await?);
+            let holder = place.holder;
+            let Some(bounds) = self.times_of_copies(holder, rows) else { continue };
+            let mut copies = self.list(&place, &bounds, None).await?;
+            let mut spared = BTreeSet::from_iter(copies.0.keys().map(|text| hash_text(text)));
+            match holder {
+                Holder::SpanStatistics => {
+                    for (name, time) in rows.names.0.iter().filter(|(_, time)| time.end > bounds.start) {
+                        copies.add(name, time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS));
+                    }
+                }
+                Holder::Rules => {
+                    rules.remove_own_text(&place, &mut copies);
+                    // A text that such a rule has produced has another origin, like one that remaining rows have.
+                    let independent = rules.independent_of(self.deletion.signal, &place, &self.read.limits);
+                    let others = self.list(&place, &bounds, Some(independent)).await?;
+                    copies.0.retain(|text, _| !others.0.contains_key(text));
+                }
+                Holder::LogStatistics | Holder::Metadata => {}
+            }
+            let mut erased =
+                self.take_seen(&self.deletion.tenant, holder, &mut copies, Among::Deleted).await?;
+            self.remove_remaining(&place, &mut erased).await?;
+            erased.0.keys().for_each(|text| _ = spared.remove(&hash_text(text)));
+            companions.extend(companion(&place, &erased, &bounds)?);
+            // Metadata comes from its sender, and is not computed from rows.
+            if holder != Holder::Metadata {
+                let found = SearchedPlace { time_unix_nano: bounds, spared };
+                searched.0.insert((holder, place.tenant.to_owned()), found);
+            }
+        }
+        Ok((companions, searched))
+    }
+
+    /// Returns the companions for the texts that were first copied between a search and the commit. The deleted rows can no
+    /// longer be read, so these are the new texts that stem from some row, and that no remaining row has.
+    pub(super) async fn late_companions(
+        &self,
+        searched: &Searched,
+        created_unix_nano: u64,
+    ) -> Result<Vec<Deletion>, QueryError> {
+        let rules = Rules::decode(self.state);
+        let recent = created_unix_nano.saturating_sub(LATE_COPY_AGE_NANOS_MAX)..u64::MAX;
+        let mut companions = Vec::new();
+        for place in self.places(&rules) {
+            let Some(earlier) = searched.0.get(&(place.holder, place.tenant.to_owned())) else { continue };
+            let bounds = intersection(&earlier.time_unix_nano, &recent);
+            if bounds.is_empty() {
+                continue;
+            }
+            let mut copies = if place.holder == Holder::Rules {
+                self.list_verbatim_results(&place, &rules, &bounds).await?
+            } else {
+                self.list(&place, &bounds, None).await?
+            };
+            copies.0.retain(|text, _| !earlier.spared.contains(&hash_text(text)));
+            self.remove_remaining(&place, &mut copies).await?;
+            companions.extend(companion(&place, &copies, &bounds)?);
         }
         Ok(companions)
     }
@@ -157,63 +246,53 @@ impl CopySearch<'_> {
         own.chain(results.filter(|place| place.sources.contains(owner))).collect()
     }
 
-    async fn companion(
+    /// Lists the texts of a place, or only those in the results of some `rules`.
+    async fn list(
+        &self,
+        place: &Place<'_>,
+        bounds: &Range<u64>,
+        rules: Option<BTreeSet<String>>,
+    ) -> Result<Copies, QueryError> {
+        let request = CopiesRequest { holder: place.holder, time_unix_nano: bounds.clone(), rules };
+        scan(self.read, place.tenant, request).await
+    }
+
+    /// Lists the texts that only those rules have produced which can read the deleted signal, and do not rewrite labels.
+    async fn list_verbatim_results(
         &self,
         place: &Place<'_>,
         rules: &Rules<'_>,
-        rows: &DeletedRows,
-    ) -> Result<Option<Deletion>, QueryError> {
-        let holder = place.holder;
-        let Some(bounds) = self.times_of_copies(holder, rows) else { return Ok(None) };
-        let request = CopiesRequest { holder, time_unix_nano: bounds.clone(), rules: None };
-        let mut copies = scan(self.read, place.tenant, request.clone()).await?;
-        match holder {
-            Holder::SpanStatistics => {
-                for (name, time) in rows.names.0.iter().filter(|(_, time)| time.end > bounds.start) {
-                    copies.add(name, time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS));
-                }
-            }
-            Holder::Rules => {
-                rules.remove_own_text(place, &mut copies);
-                // A text that such a rule has produced has another origin, like one that remaining rows have.
-                let rules = Some(rules.independent_of(self.deletion.signal, place, &self.read.limits));
-                let independent = scan(self.read, place.tenant, CopiesRequest { rules, ..request }).await?;
-                copies.0.retain(|text, _| !independent.0.contains_key(text));
-            }
-            Holder::LogStatistics | Holder::Metadata => {}
+        bounds: &Range<u64>,
+    ) -> Result<Copies, QueryError> {
+        let mut others = rules.independent_of(self.deletion.signal, place, &self.read.limits);
+        let mut verbatim = BTreeSet::new();
+        for rule in rules.of_sources(place) {
+            let names = if rewrites_labels(rule) { &mut others } else { &mut verbatim };
+            names.insert(rule.name.clone());
         }
+        let mut copies = self.list(place, bounds, Some(verbatim)).await?;
+        rules.remove_own_text(place, &mut copies);
+        let others = self.list(place, bounds, Some(others)).await?;
+        copies.0.retain(|text, _| !others.0.contains_key(text));
+        Ok(copies)
+    }
 
-        let mut erased = self.take_seen(&self.deletion.tenant, holder, &mut copies, Among::Deleted).await?;
-        for &signal in holder.sources() {
-            let Some(time) = erased.time_unix_nano() else { break };
+    /// Removes the texts that a remaining row has.
+    async fn remove_remaining(&self, place: &Place<'_>, copies: &mut Copies) -> Result<(), QueryError> {
+        for &signal in place.holder.sources() {
+            let Some(time) = copies.time_unix_nano() else { break };
             // The time of metadata is that of its arrival.
-            let time_unix_nano = if holder == Holder::Metadata {
+            let time_unix_nano = if place.holder == Holder::Metadata {
                 0..u64::MAX
             } else {
                 time.start.saturating_sub(SOURCE_AGE_NANOS_MAX)..time.end.saturating_add(Minute::NANOS)
             };
             for tenant in &place.sources {
                 let among = Among::Remaining { signal, time_unix_nano: time_unix_nano.clone() };
-                self.take_seen(tenant, holder, &mut erased, among).await?;
+                self.take_seen(tenant, place.holder, copies, among).await?;
             }
         }
-        let Some(time) = erased.time_unix_nano() else { return Ok(None) };
-        if erased.0.len() > ERASED_TEXTS_MAX {
-            let message =
-                format!("the rows have over {ERASED_TEXTS_MAX} names that statistics or rules repeat");
-            return Err(QueryError::new(QueryErrorKind::Limit, message));
-        }
-        let selection =
-            CopySelection { holder, hashes: erased.0.keys().map(|text| hash_text(text)).collect() };
-        // Further points may follow the last one.
-        let time = time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS);
-        Ok(Some(Deletion {
-            tenant: place.tenant.to_owned(),
-            signal: Signal::Metrics,
-            query: selection.to_query(),
-            time_unix_nano: intersection(&surrounding_days(time), &bounds),
-            ..Deletion::default()
-        }))
+        Ok(())
     }
 
     /// Returns the times at which a holder can have copies of the deleted rows; `None` if there are none.
@@ -258,4 +337,27 @@ impl CopySearch<'_> {
         }
         Ok(seen)
     }
+}
+
+/// Returns the deletion of the `erased` texts from a place, within `bounds`; `None` if there is no text.
+fn companion(
+    place: &Place<'_>,
+    erased: &Copies,
+    bounds: &Range<u64>,
+) -> Result<Option<Deletion>, QueryError> {
+    let Some(time) = erased.time_unix_nano() else { return Ok(None) };
+    if erased.0.len() > ERASED_TEXTS_MAX {
+        let message = format!("the rows have over {ERASED_TEXTS_MAX} names that statistics or rules repeat");
+        return Err(QueryError::new(QueryErrorKind::Limit, message));
+    }
+    let hashes = erased.0.keys().map(|text| hash_text(text)).collect();
+    // Further points may follow the last one.
+    let time = time.start..time.end.saturating_add(STATISTICS_DELAY_NANOS);
+    Ok(Some(Deletion {
+        tenant: place.tenant.to_owned(),
+        signal: Signal::Metrics,
+        query: CopySelection { holder: place.holder, hashes }.to_query(),
+        time_unix_nano: intersection(&surrounding_days(time), bounds),
+        ..Deletion::default()
+    }))
 }

@@ -40,13 +40,13 @@ impl Deletions {
     }
 
     /// Commits a command, and returns a revision of the tombstones that includes it.
-    async fn commit_revision(&self, command: Command) -> Result<u64, AdminError> {
+    pub(super) async fn commit_revision(&self, command: Command) -> Result<u64, AdminError> {
         self.gatherer.commit(command).await?;
         Ok(self.gatherer.meta.state().tombstones.version.revision)
     }
 
     /// Returns the first report that `is_awaited`, or the last one before the timeout.
-    async fn await_report(&self, is_awaited: impl Fn(&ClusterReport) -> bool) -> ClusterReport {
+    pub(super) async fn await_report(&self, is_awaited: impl Fn(&ClusterReport) -> bool) -> ClusterReport {
         let deadline = Instant::now() + STATUS_TIMEOUT;
         loop {
             let report = self.gatherer.gather().await;

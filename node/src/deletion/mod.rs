@@ -58,7 +58,7 @@ impl Deletions {
     async fn commit(&self, plan: &Plan) -> Result<u64, AdminError> {
         let deletion = plan.deletion();
         self.check_lines_with_errors(plan).await?;
-        let command = self.command(plan).await?;
+        let (command, searched) = self.command(plan).await?;
         match self.gatherer.meta.propose(command).await {
             Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
                 return Err(AdminError::Invalid(reason));
@@ -67,25 +67,38 @@ impl Deletions {
         };
         let state = self.gatherer.latest_state().await?;
         let is_own = |of: &&Tombstone| of.deletion.selects_same(deletion) && of.lift.is_none();
-        let Some(Tombstone { id, .. }) = state.tombstones.list.iter().find(is_own) else {
+        let Some(tombstone) = state.tombstones.list.iter().find(is_own) else {
             return Err(AdminError::Invalid(
                 "nothing to delete: the time range has already expired".to_owned(),
             ));
         };
+        let id = tombstone.id;
+        self.await_applied(id, id).await?;
+        self.erase_late_copies(tombstone, &searched).await.map_err(|error| {
+            AdminError::NoResponse(format!(
+                "deletion {id} is committed and cannot be undone, but the text that rules or statistics first copied during \
+                 this command may remain; remove it with `otelctl delete metrics`: {error}"
+            ))
+        })?;
+        Ok(id)
+    }
+
+    /// Waits until every read quorum knows the `revision` that has added deletion `id` or its companions.
+    async fn await_applied(&self, id: u64, revision: u64) -> Result<(), AdminError> {
         let deadline = Instant::now() + STATUS_TIMEOUT;
         loop {
             let report = self.gatherer.gather().await;
             let stores =
-                report.own.values().filter_map(|own| Some((own.replica?, own.erasure.revision >= *id)));
+                report.own.values().filter_map(|own| Some((own.replica?, own.erasure.revision >= revision)));
             let (applied, behind): (Vec<_>, Vec<_>) = stores.partition(|(_, has_applied)| *has_applied);
             let applied = BTreeSet::from_iter(applied.into_iter().map(|(replica, _)| replica));
             let has_quorum =
                 report.state.shards.iter().all(|shard| shard.entry.quorum().is_reached(&applied));
             let is_late = Instant::now() >= deadline;
             // Reads with eventual consistency use one replica, and a write uses any front, so wait for all that respond.
-            if has_quorum && (behind.is_empty() && have_fronts_applied(&report, *id) || is_late) {
+            if has_quorum && (behind.is_empty() && have_fronts_applied(&report, revision) || is_late) {
                 self.gatherer.sync.spread().await?;
-                return Ok(*id);
+                return Ok(());
             } else if is_late {
                 return Err(AdminError::NoResponse(format!(
                     "deletion {id} is committed and cannot be undone, but some shards lack a majority, so queries may still \

@@ -1,5 +1,6 @@
 //! Tests deletion by query on a replicated, tiered cluster.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use oteld_env::Env;
@@ -178,6 +179,8 @@ async fn deletion_is_not_erased_while_a_front_may_write_its_rows() {
     let mut cluster = Cluster::start().await;
     let front = cluster.front(1).clone();
     front.store(&logs("shop", [(now() - WINDOW_NANOS, format!("login with {SECRET}"))]), Way::Grpc).await;
+    // A front can be ready before it has registered.
+    cluster.status_until("front 2 is known", |of| of.nodes.iter().any(|node| node.name == "front-2")).await;
     cluster.fronts[1].freeze();
     front.expect_ctl(r#"delete logs {service_name="shop"}|="key-" --yes"#, 0, &["deletion 1"]);
     until("only the frozen front is awaited", async || {
@@ -242,6 +245,47 @@ async fn recorded_series_lose_only_the_deleted_text() {
     assert_eq!(users().await, json!(["ada"]));
     until_samples(3.0).await;
     assert_eq!(users().await, json!(["ada"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn text_that_is_first_recorded_during_the_command_is_erased() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("data"), &[]).await;
+    // Through the offset, every evaluation finds new users of both kinds.
+    let start = now() - 600_000_000_000;
+    let line = |n: u64| format!("user={}{n}", if n.is_multiple_of(2) { SECRET } else { "ada" });
+    front.store(&logs("shop", (0..3000).map(|n| (start + n * 40_000_000, line(n)))), Way::Grpc).await;
+    let expr = r#"sum by (user) (count_over_time({service_name="shop"} | logfmt [100ms] offset 10m))"#;
+    // Groups have different phases, so some are evaluated during the command.
+    let group = |n: u64| {
+        let renamed =
+            format!(r#"max by (name) (label_replace(logins_{n}, "name", "x$1", "user", "ada(.*)"))"#);
+        let rules = json!([
+            { "record": format!("logins_{n}"), "expr": expr },
+            { "record": format!("renamed_{n}"), "expr": renamed },
+        ]);
+        json!({ "name": format!("g{n}"), "interval": "1s", "rules": rules })
+    };
+    let file = dir.path().join("rules.yaml");
+    std::fs::write(&file, json!({ "groups": Vec::from_iter((0..12).map(group)) }).to_string()).unwrap();
+    front.expect_ctl(&format!("rules load {}", file.display()), 0, &[]);
+    let values = async |label: &str, prefix: &str| {
+        let found = front.ask(&format!("/prometheus/api/v1/label/{label}/values"), &[]).await.unwrap();
+        let values = found["data"].as_array().unwrap().iter();
+        BTreeSet::from_iter(values.filter_map(|value| Some(value.as_str()?.strip_prefix(prefix)?.to_owned())))
+    };
+    until("the rule is evaluated", async || values("user", SECRET).await.pop_first().ok_or("".into())).await;
+    front.expect_ctl(r#"delete logs {service_name="shop"}|="key-" --yes --wait"#, 0, &["erased"]);
+    assert_eq!(values("user", SECRET).await, BTreeSet::new());
+
+    // The users of the remaining lines stay, and so do the values that no line has.
+    let kept = values("user", "ada").await;
+    until("both rules have all their results", async || {
+        let renamed = values("name", "x").await;
+        let is_kept = renamed.is_superset(&kept) && values("user", "ada").await.is_superset(&renamed);
+        if is_kept { Ok(()) } else { Err(format!("{kept:?} {renamed:?}").into()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

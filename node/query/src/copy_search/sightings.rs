@@ -28,7 +28,7 @@ const FINDER_BYTES: usize = 64;
 /// A request for the [`Sightings`] of some texts of a holder.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SightingsRequest {
-    /// Not committed yet.
+    /// [`Among::Deleted`] finds its rows only before it is committed.
     pub deletion: Deletion,
     pub holder: Holder,
     /// None is empty.
