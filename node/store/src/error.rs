@@ -68,7 +68,7 @@ pub enum AppendError {
     #[error("cannot append the batch: this replica lacks {} series or stream definitions", .0.len())]
     MissingDefinitions(Vec<u128>),
     /// The batch was prepared before this deletion, which no longer waits for it.
-    #[error("cannot append the batch: its front had not applied deletion {0}")]
+    #[error("cannot append the batch: it was prepared before deletion {0}")]
     PrecedesDeletion(u64),
     #[error("cannot decode the batch: {0}")]
     Format(String),

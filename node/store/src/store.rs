@@ -342,7 +342,7 @@ impl Store {
         self.engine().append(batch, parts, Origin::Client, revision).await
     }
 
-    /// Appends request parts pulled from a peer. Unlike [`Store::append`], it never reports a conflict: a
+    /// Appends request parts pulled from a peer. Unlike [`Store::append_prepared_at`], it never reports a conflict: a
     /// different body under a known request id is stored too, and for rows with equal keys the greatest value
     /// wins (PROTOCOL, failure 14).
     ///
@@ -350,10 +350,11 @@ impl Store {
     /// See [`AppendError`]. On error, the caller must not advance its cursor past these parts.
     pub async fn append_pulled(
         &self,
+        revision: u64,
         batch: &Batch,
         parts: &[usize],
     ) -> Result<Vec<AppendOutcome>, AppendError> {
-        self.engine().append(batch, parts, Origin::Peer, u64::MAX).await
+        self.engine().append(batch, parts, Origin::Peer, revision).await
     }
 
     /// Returns the digests of the durable parts of `request` whose earliest row is in one of `windows`.

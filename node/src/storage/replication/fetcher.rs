@@ -2,13 +2,15 @@
 //! advances the replication cursor (PROTOCOL, T1).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use oteld_columnar::batch::Batch;
 use oteld_columnar::model::{RequestId, Shard, Signal, Window};
-use oteld_env::bound;
+use oteld_columnar::scan::ScanMetadata;
+use oteld_env::{Tasks, bound};
 use oteld_rpc::node::node_client::NodeClient;
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{
@@ -16,6 +18,7 @@ use oteld_rpc::node::{
     TailEntries, TailEntry as WireEntry, TailInstall as WireInstall, TailReply, TailRequest,
 };
 use oteld_store::{InstallOrigin, Source, Store, StoreError, TailEntry, TailInstall, TailPage, UploadId};
+use oteld_types::tombstone::Tombstones;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use prost::Message;
 use thiserror::Error;
@@ -30,6 +33,7 @@ use crate::peers::envelope::{envelope, needed_configs, replica_bytes, replica_of
 use crate::peers::ids::{upload_id_from_wire, upload_id_to_wire};
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::fence::Fence;
+use crate::storage::replication::deleted::{requests_covering, without_deleted};
 use crate::storage::replication::pacing::Pacer;
 
 /// Maximum WAL entries listed per `Tail` request.
@@ -85,6 +89,7 @@ pub enum FetchError {
 
 /// Replicates from one peer the shards that this store has in common with it.
 pub struct Fetcher<'a> {
+    pub tasks: &'a Tasks,
     pub store: &'a Store,
     pub fence: &'a Fence,
     pub view: &'a ClusterView,
@@ -277,7 +282,7 @@ impl Fetcher<'_> {
     }
 
     /// Fetches and appends the rows of the peer's WAL `entries`. Adds to `came` the key of each entry that is
-    /// now durable or was dropped as expired.
+    /// now durable or was dropped as expired or deleted.
     async fn fetch(
         &mut self,
         entries: &[TailEntry],
@@ -285,9 +290,12 @@ impl Fetcher<'_> {
     ) -> Result<(), FetchError> {
         let positions = entries.iter().map(|entry| position_to_wire(entry.position)).collect();
         let request = FetchRequest { envelope: Some(self.envelope()?), positions };
+        // Read after the listing and before the rows, so that a deletion which is lifted meanwhile still applies to them.
+        let tombstones = self.store.pin().tombstones();
         let replies = self.client.fetch(request).await?.into_inner();
         // Append concurrently, so that many batches share one WAL fsync.
-        let mut kept = replies.map(|reply| self.append_fetched(reply)).buffer_unordered(APPENDS_MAX);
+        let mut kept =
+            replies.map(|reply| self.append_fetched(reply, &tombstones)).buffer_unordered(APPENDS_MAX);
         while let Some(parts) = kept.next().await {
             came.extend(parts?);
         }
@@ -299,23 +307,31 @@ impl Fetcher<'_> {
     async fn append_fetched(
         &self,
         reply: Result<FetchReply, tonic::Status>,
+        tombstones: &Arc<Tombstones>,
     ) -> Result<Vec<(RequestId, u64, Shard)>, FetchError> {
         let FetchReply { refusal, batch } = reply?;
         if let Some(refusal) = refusal {
             return Err(FetchError::Refused(refusal));
         }
         let batch = decompress(&batch.unwrap_or_default()).map_err(malformed)?;
-        let batch = Batch::parse(batch).map_err(malformed)?;
-        let wanted: Vec<usize> = (0..batch.parts().len())
+        let mut batch = Batch::parse(batch).map_err(malformed)?;
+        let mut wanted: Vec<usize> = (0..batch.parts().len())
             .filter(|index| self.shards.contains_key(&batch.parts()[*index].shard))
             .collect();
+        let parts = wanted.iter().map(|index| &batch.parts()[*index]);
+        let came = parts.map(|part| (part.request, part.digest, part.shard)).collect();
+        if wanted.iter().any(|part| !requests_covering(&batch, *part, tombstones).is_empty()) {
+            let tombstones = tombstones.clone();
+            let remove = move || without_deleted(&batch, &wanted, &tombstones);
+            batch = self.tasks.blocking(remove).await.map_err(malformed)?;
+            wanted = (0..batch.parts().len()).collect();
+        }
         // The peer already accepted these parts, so no epoch check is needed. The store's rules
         // (PROTOCOL, A1 to A4) make duplicates harmless; a different body with the same id is stored
         // alongside.
-        let appended = self.store.append_pulled(&batch, &wanted).await;
+        let appended = self.store.append_pulled(tombstones.version.revision, &batch, &wanted).await;
         appended.map_err(|error| FetchError::Append(error.to_string()))?;
-        let parts = wanted.iter().map(|index| &batch.parts()[*index]);
-        Ok(parts.map(|part| (part.request, part.digest, part.shard)).collect())
+        Ok(came)
     }
 
     /// Builds the RPC header, listing all of the fetcher's shards. The peer returns entries only for listed

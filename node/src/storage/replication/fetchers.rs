@@ -405,6 +405,7 @@ impl Fetchers {
         let unknown = || FetchError::Append("the peer's address is unknown".into());
         let address = self.view.address(node).ok_or_else(unknown)?;
         let mut fetcher = Fetcher {
+            tasks: &self.env.tasks,
             store: &self.store,
             fence: &self.fence,
             peer: replica,

@@ -2,6 +2,7 @@
 //! snapshot (PROTOCOL, T).
 
 pub mod fetcher;
+mod deleted;
 pub mod fetch_groups;
 pub mod fetchers;
 pub mod pacing;

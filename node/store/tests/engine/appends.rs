@@ -128,7 +128,7 @@ async fn pulled_part_is_stored_despite_id_conflict() {
     assert_eq!(store.missing_parts(&listed).await.unwrap(), listed);
     let positions: Vec<_> = listed.iter().map(|entry| entry.position).collect();
     for batch in peer.read_parts(&positions).await.unwrap() {
-        let outcome = store.append_pulled(&batch, &all).await.unwrap();
+        let outcome = store.append_pulled(0, &batch, &all).await.unwrap();
         assert!(outcome.iter().all(|part| *part == AppendOutcome::Applied), "{outcome:?}");
     }
     assert!(store.missing_parts(&listed).await.unwrap().is_empty());
@@ -142,7 +142,7 @@ async fn pulled_part_is_stored_despite_id_conflict() {
     let store = world.open().await;
     world.check(&store.pin());
     assert!(store.missing_parts(&listed).await.unwrap().is_empty());
-    let again = store.append_pulled(&theirs_batch(), &all).await.unwrap();
+    let again = store.append_pulled(0, &theirs_batch(), &all).await.unwrap();
     assert!(again.iter().all(|part| *part == AppendOutcome::Duplicate), "{again:?}");
     assert_eq!(store.append(&mine.batch(), &[0]).await.unwrap(), [AppendOutcome::Duplicate]);
     let mut third = mine.part_rows(|_| true);
@@ -308,7 +308,7 @@ async fn a_peer_can_tail_positions_and_read_bodies_across_boots() {
     let positions: Vec<_> = first.entries.iter().chain(&rest.entries).map(|entry| entry.position).collect();
     for batch in store.read_parts(&positions).await.unwrap() {
         let all: Vec<_> = (0..batch.parts().len()).collect();
-        peer.append_pulled(&batch, &all).await.unwrap();
+        peer.append_pulled(0, &batch, &all).await.unwrap();
     }
     world.check(&peer.pin());
     assert!(peer.missing_parts(&rest.entries).await.unwrap().is_empty());

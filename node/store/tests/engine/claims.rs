@@ -153,7 +153,7 @@ impl Cluster {
         for batch in peer.read_parts(&positions).await.unwrap() {
             let wanted = |part: &usize| shards.contains_key(&batch.parts()[*part].shard);
             let wanted: Vec<usize> = (0..batch.parts().len()).filter(wanted).collect();
-            store.append_pulled(&batch, &wanted).await.unwrap();
+            store.append_pulled(0, &batch, &wanted).await.unwrap();
         }
         for install in &page.installs {
             if !self.holds(to, install, shards).await {

@@ -509,6 +509,9 @@ async fn append_from_before_a_settled_deletion_is_refused() {
     store.set_unsettled([].into()).await;
     erase(&store).await;
     assert_eq!(append(0, "leaked", START).await, Err(AppendError::PrecedesDeletion(1)));
+    let request = Request::sample(&random, Signal::Logs, 20, START..START + Window::NANOS);
+    let pulled = Request { tenant: Tenant::new("leaked"), ..request }.batch();
+    assert_eq!(store.append_pulled(0, &pulled, &[0]).await, Err(AppendError::PrecedesDeletion(1)));
     assert!(!disk_has(&world, "wal", "leaked"));
 
     // After the lift, the rows would stay permanently.
