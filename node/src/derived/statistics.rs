@@ -280,7 +280,12 @@ impl StatisticsWriter {
             }
         }
         let pruned = checkpoints.before_deletion.clone();
-        let losses = Losses { deleted, pruned, floor_unix_nano: fingerprints.floor_unix_nano };
+        let losses = Losses {
+            deleted,
+            pruned,
+            floor_unix_nano: fingerprints.floor_unix_nano,
+            has_other_writer: false,
+        };
         let outdated = Vec::from_iter(checkpoints.outdated_after(&losses, &fingerprints));
         Ok(Changes { fingerprints, losses, outdated })
     }
@@ -483,7 +488,7 @@ impl StatisticsWriter {
     ) -> Result<Counts, QueryError> {
         let has_revisions = self.view.state().supports(Feature::StatisticsRevisions);
         let request = StoredPointsRequest { signal, minutes: minutes.iter().copied().collect() };
-        for _ in 0..STORE_ATTEMPTS {
+        for attempt in 0..STORE_ATTEMPTS {
             // In the other order, an outdated computation could get a greater revision than a later one.
             let mut stored = StoredPoints::default();
             if has_revisions {
@@ -491,7 +496,8 @@ impl StatisticsWriter {
             }
             let aggregates = self.compute(tenant, signal, minutes).await?;
             let has_overflow = aggregates.has_overflow();
-            let update = stored.revise(aggregates, losses);
+            let update =
+                stored.revise(aggregates, &Losses { has_other_writer: attempt > 0, ..losses.clone() });
             let counts = update.counts();
             self.write_in_parts(tenant, update.into_rows(tenant)).await?;
             self.counters.minutes_stored.fetch_add(minutes.len() as u64, Ordering::Relaxed);

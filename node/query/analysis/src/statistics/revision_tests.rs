@@ -259,7 +259,7 @@ async fn spans_count_once_after_two_fronts_admit_different_names() {
 
         let stored = [first, second].concat();
         metrics.names = admitted(&stored);
-        metrics.update(&spans, losses).await;
+        metrics.update(&spans, &Losses { has_other_writer: true, ..Losses::default() }).await;
         for row in spans.iter_mut().filter(|row| !stored.contains(&&*row.span.name)) {
             row.span.name = OVERFLOW.into();
         }
@@ -271,13 +271,19 @@ async fn spans_count_once_after_two_fronts_admit_different_names() {
 async fn overflow_outlives_spans_that_no_request_has_deleted() {
     let spans =
         [(0, "a"), (4, "b"), (8, "c"), (12, "d"), (16, "e")].map(|(trace, name)| span(trace, false, name));
-    // Either a span with a name is missing, or more spans than have a name.
-    for remaining in [&spans[1..4], &spans[..2]] {
+    // Beside another writer, a span with a name must be missing, or more spans than have a name.
+    for (remaining, has_other_writer) in [
+        (&spans[..4], false),
+        (&spans[1..4], false),
+        (&spans[..2], false),
+        (&spans[1..4], true),
+        (&spans[..2], true),
+    ] {
         let mut metrics = Metrics::new().await;
         metrics.names = admitted(&["a"]);
         metrics.update(&spans, &Losses::default()).await;
         let before = metrics.table();
-        metrics.update(remaining, &Losses::default()).await;
+        metrics.update(remaining, &Losses { has_other_writer, ..Losses::default() }).await;
         assert_eq!(metrics.table(), before);
     }
 }
@@ -286,7 +292,7 @@ async fn overflow_outlives_spans_that_no_request_has_deleted() {
 async fn statistics_outlive_spans_that_no_request_has_deleted() {
     let spans = [span(0, true, "y"), span(0, false, "x"), span(4, false, "x")];
     let pruned = BTreeSet::from([Minute::of(spans[0].span.start_time_unix_nano)]);
-    for losses in [Losses::default(), Losses { deleted: vec![TIME], pruned, floor_unix_nano: 0 }] {
+    for losses in [Losses::default(), Losses { deleted: vec![TIME], pruned, ..Losses::default() }] {
         let mut metrics = Metrics::new().await;
         metrics.update(&spans, &Losses::default()).await;
         metrics.update(&spans[..2], &losses).await;

@@ -103,6 +103,9 @@ pub struct Losses {
     pub pruned: BTreeSet<Minute>,
     /// The rows before this time have expired or were tail sampled, in Unix nanoseconds.
     pub floor_unix_nano: u64,
+    /// Whether another front is storing the same minutes, so that an overflow may count rows that also have their own name.
+    /// Otherwise, such a surplus may be imported.
+    pub has_other_writer: bool,
 }
 
 impl Losses {
@@ -203,12 +206,14 @@ impl StoredPoints {
     fn replaced(&self, Aggregates(computed): &Aggregates, losses: &Losses) -> BTreeMap<Minute, Replaced> {
         let mut minutes = BTreeSet::new();
         let mut stored_rows = Counts::default();
-        let mut named = NamedRows::of(computed);
+        let mut named = losses.has_other_writer.then(|| NamedRows::of(computed));
         for (key, points) in &self.0 {
             for (&(metric, minute), point) in points {
                 minutes.insert(minute);
                 if key.measure.counts_rows() && metric == 0 {
-                    stored_rows.add(minute, point.count - named.take_from_overflow(key, minute, point.count));
+                    let twice =
+                        named.as_mut().map_or(0, |of| of.take_from_overflow(key, minute, point.count));
+                    stored_rows.add(minute, point.count - twice);
                 }
             }
         }
