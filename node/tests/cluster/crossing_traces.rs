@@ -100,6 +100,11 @@ async fn traces_stay_whole_across_a_change_of_the_shard_count() {
     let query = r#"{ trace:rootService = "shop" } | count_over_time()"#;
     let body = around.ask("/tempo/api/metrics/query", &[("q", query)]).await;
     assert_eq!(body["series"][0]["value"].as_f64(), Some(3.0 * TRACES as f64), "{body}");
+    // The report warns that its baseline is empty.
+    let [start, end] = [around.change - 2 * HOUR, around.change + 2 * HOUR].map(|time| time / SECOND);
+    let url = format!("{}/api/v1/anomalies?start={start}&end={end}", around.front.query);
+    let report: Value = around.front.http.get(url).send().await.unwrap().json().await.unwrap();
+    assert_eq!(report["window"]["traces"], TRACES, "{report}");
     let edges = json!([["shop", "db", TRACES]]);
     assert_eq!(around.edges().await, edges);
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use oteld_analysis::statistics::overflow::FirstNamesRequest;
+use oteld_analysis::trace::with_margin;
 use oteld_columnar::model::Signal;
 use oteld_traceql::{NamesOf, NamesRequest};
 
@@ -71,12 +72,13 @@ impl LeafRequest {
     }
 
     /// Returns the times of the spans that the request must see together with the others of their trace; `None` if it
-    /// evaluates single spans, or is an analysis.
+    /// evaluates single spans, or ranks similar traces from its cache.
     pub fn trace_reach(&self) -> Option<Range<u64>> {
         let queried = match self {
             Self::Compute(request) | Self::FirstNames(FirstNamesRequest(request)) => {
                 return request.trace_reach();
             }
+            Self::Operations(request) => return Some(with_margin(&request.time_unix_nano)),
             Self::Search(request) if request.needs_whole_traces() => request.time_unix_nano.clone(),
             _ if !self.evaluates_whole_traces() => return None,
             Self::SpanMetrics(request) => request.intervals.time_unix_nano(),
