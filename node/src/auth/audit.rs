@@ -20,6 +20,7 @@ use oteld_api::admin::access::TOKENS_PATH;
 use oteld_api::admin::backup::{RESTORE_PATH, SNAPSHOTS_PATH};
 use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_api::notifications::ADMIN_DESTINATIONS_PREFIX;
+use oteld_api::rules::CHANGE_RULES_PATH;
 use oteld_env::Env;
 use oteld_types::policy::MASK;
 use parking_lot::Mutex;
@@ -41,8 +42,8 @@ const PENDING_FAILURES_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// Limit on a text that an unauthenticated client can influence.
 const TEXT_CHARS_MAX: usize = 300;
-/// Limit on the recorded parameters of a read.
-const READ_BYTES_MAX: usize = 64 << 10;
+/// Limit on the recorded parameters of a read, and on a recorded load of rule files.
+const QUOTED_BYTES_MAX: usize = 64 << 10;
 /// The `reason` of a failed handshake.
 const HANDSHAKE: &str = "tls";
 
@@ -165,6 +166,11 @@ impl AuditLog {
             if request.uri().path().starts_with(ADMIN_DESTINATIONS_PREFIX) {
                 // Even a malformed request can have a secret anywhere else.
                 record.body = record.body.get("options").cloned().unwrap_or_default();
+            } else if request.uri().path() == CHANGE_RULES_PATH && body.len() > QUOTED_BYTES_MAX {
+                let files = record.body.get_mut("load").and_then(Value::as_object_mut);
+                for text in files.into_iter().flat_map(|files| files.values_mut()) {
+                    *text = format!("({} bytes)", text.as_str().map_or(0, str::len)).into();
+                }
             }
             *request.body_mut() = body.into();
         }
@@ -311,9 +317,9 @@ fn describe_read(head: &Parts, body: &[u8]) -> String {
     }
     let parts = parameters.pairs().map(|(name, value)| format!("{name}={value}")).chain(other_body);
     let mut text = Vec::from_iter(parts).join(" ");
-    if text.len() > READ_BYTES_MAX {
+    if text.len() > QUOTED_BYTES_MAX {
         let marker = format!("... ({} bytes)", text.len());
-        text.replace_range(text.floor_char_boundary(READ_BYTES_MAX).., &marker);
+        text.replace_range(text.floor_char_boundary(QUOTED_BYTES_MAX).., &marker);
     }
     text
 }

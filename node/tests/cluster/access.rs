@@ -333,3 +333,21 @@ async fn reads_are_audited_with_their_tenant_and_query() {
         assert_eq!(fields, ["read", "shop", expected, &detail]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_rule_load_is_audited_by_the_sizes_of_its_files() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("audit.log");
+    let setting = format!("audit.file={}", file.display());
+    let (_process, front) = single_node(&dir.path().join("node"), &[&setting]).await;
+    let small = "groups: [{name: g, rules: [{record: one, expr: vector(1)}]}]\n";
+    let large = format!("{small}{}", "#".repeat(100_000 - small.len()));
+    for (text, expected) in [(small, small), (large.as_str(), "(100000 bytes)")] {
+        let body = |text: &str| json!({ "tenant": "shop", "load": { "a.yaml": text } });
+        responds(front.http.post(format!("{}/api/v1/admin/rules", front.query)).json(&body(text)), "200 OK")
+            .await;
+        let records = std::fs::read_to_string(&file).unwrap();
+        let last: serde_json::Value = serde_json::from_str(records.lines().last().unwrap()).unwrap();
+        assert_eq!(last["body"], body(expected));
+    }
+}
