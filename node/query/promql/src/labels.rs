@@ -1,5 +1,8 @@
 //! The matchers that select label sets.
 
+use std::sync::{Arc, LazyLock};
+
+use oteld_columnar::ByteCache;
 use oteld_columnar::model::Metric;
 use oteld_query_foundation::QueryError;
 use oteld_query_foundation::regexp::Regex;
@@ -90,9 +93,27 @@ impl LabelPredicate {
     }
 }
 
+const REGEX_CACHE_BYTES_MAX: u64 = 4 << 20;
+/// A larger expression would evict many others.
+const CACHED_REGEX_BYTES_MAX: usize = 32 << 10;
+
+/// A query compiles its matchers several times, which takes longer than reading a few series, and rules repeat their queries.
+static REGEXES: LazyLock<ByteCache<Box<str>, Regex>> =
+    LazyLock::new(|| ByteCache::new(REGEX_CACHE_BYTES_MAX));
+
 /// Compiles a label matcher's regular expression, which the parser has already translated and anchored.
 fn compile(pattern: &str) -> Result<Regex, QueryError> {
-    Regex::new(pattern).map_err(|error| QueryError::bad(format!("error parsing regexp: {error}")))
+    // A clone shares the automata, but not the caches of searches, which thus end with the query.
+    if let Some(known) = REGEXES.get(pattern) {
+        return Ok(Regex::clone(&known));
+    }
+    let regex =
+        Regex::new(pattern).map_err(|error| QueryError::bad(format!("error parsing regexp: {error}")))?;
+    let bytes = 2 * pattern.len() + regex.memory_bytes();
+    if bytes <= CACHED_REGEX_BYTES_MAX {
+        REGEXES.insert(pattern.into(), Arc::new(regex.clone()), bytes);
+    }
+    Ok(regex)
 }
 
 impl Matchers {

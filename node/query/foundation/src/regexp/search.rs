@@ -83,7 +83,7 @@ impl Regex {
     }
 
     /// Returns the size of the automata, without the caches of searches.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.whole.memory_usage() + self.trimmed.as_ref().map_or(0, meta::Regex::memory_usage)
     }
 
