@@ -16,6 +16,7 @@ use oteld_columnar::scan::{
     BatchVisitor, PointProjection, Predicate, Projection, Scan, ScanBudget, ScanError, ScanMetadata,
     ScanRequest, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, SourceVisitor, StreamList,
 };
+use oteld_columnar::series::NameWords;
 use oteld_logql::view::label_name;
 use parking_lot::Mutex;
 
@@ -112,6 +113,10 @@ struct LabeledSeries<'a> {
 }
 
 impl SelectSeries for LabeledSeries<'_> {
+    fn name_words(&self) -> NameWords {
+        self.inner.name_words()
+    }
+
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
         self.inner.matches_metric(metric)
     }

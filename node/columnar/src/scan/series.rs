@@ -4,10 +4,15 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::model::{Metric, Resource, Scope, Series};
-use crate::series::{Dictionary, LabelSource, SeriesLabel, SeriesView};
+use crate::series::{Dictionary, LabelSource, NameWords, SeriesLabel, SeriesView};
 
 /// Selects the series to scan. Implemented for any `FnMut(&Series) -> bool`.
 pub trait SelectSeries {
+    /// Returns a set that has all words in the name of any metric that can match.
+    fn name_words(&self) -> NameWords {
+        NameWords::ALL
+    }
+
     /// Returns false if no series of the metric can match, which lets the scan skip all of them.
     fn matches_metric(&mut self, _: &Arc<Metric>) -> bool {
         true

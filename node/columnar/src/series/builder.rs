@@ -136,7 +136,7 @@ impl DictionaryBuilder {
     }
 
     fn start_series(&mut self) {
-        self.dictionary.update_sort_hashes();
+        self.dictionary.update_hashes();
         self.current.clear();
         self.added += 1;
     }

@@ -67,6 +67,14 @@ impl SeriesColumns {
         self.ends.push(u32::try_from(self.terms.len()).expect("a table has fewer than 2^32 attributes"));
     }
 
+    /// Returns the size of the allocations in bytes.
+    pub fn heap_bytes(&self) -> usize {
+        size_of_val(&*self.ids)
+            + size_of_val(&*self.owners)
+            + size_of_val(&*self.ends)
+            + size_of_val(&*self.terms)
+    }
+
     pub fn clear(&mut self) {
         self.ids.clear();
         self.owners.clear();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::NameWords;
 use super::SeriesView;
 use crate::column::gather::all_indices;
 use crate::column::{Effort, FormatError, Reader, Selection, bytes, integers, put_varint, values};
@@ -19,6 +20,8 @@ pub struct Dictionary {
     pub terms: Vec<Term>,
     /// The [`resource_sort_hash`] of each resource.
     sort_hashes: Vec<u32>,
+    /// The words of each metric's name.
+    name_words: Vec<NameWords>,
 }
 
 /// An attribute key. A name that is used with values of several types has one key per type.
@@ -65,11 +68,19 @@ impl Dictionary {
         self.sort_hashes[view.owner.resource as usize]
     }
 
-    /// Must be called after resources were added.
+    /// Yields the metrics whose names may consist of `words`, with their indices.
+    pub fn metrics_within(&self, words: NameWords) -> impl Iterator<Item = (u32, &Arc<Metric>)> {
+        let named = (0..).zip(&self.name_words).filter(move |(_, own)| words.may_include(**own));
+        named.map(|(index, _)| (index, &self.metrics[index as usize]))
+    }
+
+    /// Must be called after resources or metrics were added.
     #[inline]
-    pub(super) fn update_sort_hashes(&mut self) {
+    pub(super) fn update_hashes(&mut self) {
         let new = &self.resources[self.sort_hashes.len()..];
         self.sort_hashes.extend(new.iter().map(|resource| resource_sort_hash(resource)));
+        let new = &self.metrics[self.name_words.len()..];
+        self.name_words.extend(new.iter().map(|metric| NameWords::of(&metric.name)));
     }
 
     /// Estimates the memory usage of a freshly decoded dictionary in bytes. Values that have since been cloned count
@@ -84,6 +95,7 @@ impl Dictionary {
             + of_list(&self.keys, |key| weight::share(&key.name, 0) + size_of_val(&*key.terms))
             + of_list(&self.terms, |term| weight::share_of_value(&term.value))
             + size_of_val(&*self.sort_hashes)
+            + size_of_val(&*self.name_words)
     }
 
     /// Appends the dictionary. Terms are stored by key, so decoding renumbers them.
@@ -117,7 +129,7 @@ impl Dictionary {
             metrics: entities::decode_metrics(reader, metrics)?,
             ..Dictionary::default()
         };
-        dictionary.update_sort_hashes();
+        dictionary.update_hashes();
         let names = bytes::decode_strings(reader, &Selection::all(keys))?;
         let type_codes = all_indices(reader, keys, usize::from(values::TYPES))?;
         let repeated = all_indices(reader, keys, 2)?;

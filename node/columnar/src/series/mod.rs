@@ -7,6 +7,7 @@
 //! [`Series`]: crate::model::Series
 
 mod columns;
+mod name_words;
 mod dictionary;
 mod builder;
 mod label_index;
@@ -18,6 +19,7 @@ pub use columns::{SeriesColumns, SeriesView};
 pub use dictionary::Dictionary;
 pub use label_index::{LabelEntry, LabelIndex, LabelIndexCache, ResourceShape};
 pub use label_index::{LabelSource, SeriesLabel};
+pub use name_words::NameWords;
 pub use postings::{
     EncodedPostingList, PostingKey, PostingList, Postings, decode_postings, find_in_postings,
 };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use foldhash::{HashMap, HashMapExt};
 use oteld_columnar::model::{Metric, MetricKind};
 use oteld_columnar::scan::PointProjection;
+use oteld_columnar::series::NameWords;
 
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
@@ -18,6 +19,8 @@ pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
     /// The names of which a matching series has one, as translated and as written. Empty if any name can match.
     exact_names: Vec<NameFilter<'a>>,
+    /// Translation keeps every word of a metric's name.
+    pub(crate) name_words: NameWords,
     known: HashMap<(Arc<str>, Arc<str>, MetricKind, bool), Family>,
     /// Name matching results, keyed by the address of the `Arc<Metric>` that many series share. Each entry
     /// holds the `Arc` to prevent reuse of the address.
@@ -46,8 +49,10 @@ impl<'a> Families<'a> {
         let names = [matchers.predicates(), matchers.as_written()].into_iter().map(exact_name);
         let mut exact_names: Vec<&str> = names.collect::<Option<_>>().unwrap_or_default();
         exact_names.dedup();
+        let words = exact_names.iter().fold(NameWords::default(), |words, name| words.with(name));
+        let name_words = if exact_names.is_empty() { NameWords::ALL } else { words };
         let exact_names = exact_names.into_iter().map(NameFilter::new).collect();
-        Families { matchers, exact_names, known: HashMap::new(), by_address: HashMap::new() }
+        Families { matchers, exact_names, name_words, known: HashMap::new(), by_address: HashMap::new() }
     }
 
     /// Returns whether a series name of `metric` matches. Most metrics are ruled out without translating their names.
@@ -136,6 +141,7 @@ mod tests {
                 let matchers = Matchers::new(&[Matcher { name: METRIC_NAME.to_owned(), op: MatchOp::Equal, value }]).unwrap();
                 let mut families = Families::new(&matchers);
                 prop_assert_eq!(families.matches(&metric), families.of(&metric).names.is_some());
+                prop_assert!(families.name_words.may_include(NameWords::of(&metric.name)) || !families.matches(&metric));
             }
         }
     }

@@ -6,6 +6,7 @@ use foldhash::HashMap;
 use oteld_columnar::model::remote_write::{Auxiliary, NAME_KEY};
 use oteld_columnar::model::{Metric, MetricKind, Resource, Scope, Series};
 use oteld_columnar::scan::{SelectSeries, SeriesLabel, SeriesPredicate};
+use oteld_columnar::series::NameWords;
 
 use super::families::Families;
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
@@ -132,6 +133,10 @@ impl<'a> IndexSelector<'a> {
 }
 
 impl<F: FnMut(&Series) -> bool> SelectSeries for IndexSelector<'_, F> {
+    fn name_words(&self) -> NameWords {
+        self.families.name_words
+    }
+
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
         let has_parts = matches!(metric.kind, MetricKind::Histogram { .. } | MetricKind::Summary);
         self.has_parts.is_none_or(|wanted| wanted == has_parts)

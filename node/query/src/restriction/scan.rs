@@ -10,7 +10,7 @@ use oteld_columnar::scan::{
     BatchVisitor, Flow, PointProjection, Projection, Scan, ScanBudget, ScanError, ScanMetadata, ScanRequest,
     ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, SourceVisitor,
 };
-use oteld_columnar::series::{Dictionary, SeriesView};
+use oteld_columnar::series::{Dictionary, NameWords, SeriesView};
 
 use super::filter::Filter;
 
@@ -31,6 +31,10 @@ struct PermittedSeries<'a> {
 }
 
 impl SelectSeries for PermittedSeries<'_> {
+    fn name_words(&self) -> NameWords {
+        self.inner.name_words()
+    }
+
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
         self.inner.matches_metric(metric)
     }

@@ -164,6 +164,7 @@ impl Engine {
             segments: Arc::default(),
             write_times: state.write_times.clone(),
             dropped: state.dropped.clone(),
+            block_cache: state.block_cache.clone(),
             trace_id_cache: state.trace_id_cache.clone(),
             floors: state.floors.clone(),
             tombstones: state.tombstones.clone(),

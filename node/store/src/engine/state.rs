@@ -18,6 +18,7 @@ use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::{Memtable, PartId, flush_threshold};
 use crate::scan::WriteTimes;
+use crate::segment::BlockCache;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
@@ -66,6 +67,7 @@ pub(crate) struct State {
     pub segments: Arc<SegmentSet>,
     pub write_times: Arc<WriteTimes>,
     pub trace_id_cache: Arc<TraceIdCache>,
+    pub block_cache: Arc<BlockCache>,
     pub log: LogIndex,
     /// The log position of the latest committed write.
     pub position: LogPosition,

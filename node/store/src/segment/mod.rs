@@ -63,7 +63,7 @@ pub(crate) use location::TieredSegment;
 pub use reader::Segment;
 pub(crate) use reader::pages_of_rows;
 pub(crate) use series_chunk::SeriesChunk;
-pub(crate) use series_index::SeriesReader;
+pub(crate) use series_index::{BlockCache, SeriesReader};
 pub use writer::SegmentWriter;
 pub use writer::copy::CopyError;
 pub(crate) use writer::copy::CopySource;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use oteld_columnar::ByteCache;
 use oteld_columnar::column::{FormatError, Reader, Selection, integers};
 use oteld_columnar::series::{
     Dictionary, LabelIndex, LabelIndexCache, PostingKey, SeriesColumns, SeriesLabel, SeriesTable, SeriesView,
@@ -15,6 +16,22 @@ use roaring::RoaringBitmap;
 use super::directory::Section;
 use super::file::read_section;
 use super::{SegmentError, SegmentFile};
+
+const BLOCK_CACHE_BYTES_MAX: u64 = 16 << 20;
+
+/// The id and the checksum of a segment.
+type SegmentKey = [u64; 2];
+
+/// The decoded blocks of series of one store, by their segment and their offset. Rules and dashboards read the same
+/// few series of a block again and again.
+#[derive(Debug)]
+pub(crate) struct BlockCache(ByteCache<(SegmentKey, u64), SeriesColumns>);
+
+impl Default for BlockCache {
+    fn default() -> Self {
+        BlockCache(ByteCache::new(BLOCK_CACHE_BYTES_MAX))
+    }
+}
 
 /// The resident part of a segment's series index: the dictionary, and the locations of everything else.
 #[derive(Debug)]
@@ -113,8 +130,9 @@ struct StoredReader<'a> {
     /// Opened on first use.
     file: Option<Box<dyn DiskFile>>,
     /// The most recently read block and chunk, each with its number.
-    block: Option<(usize, SeriesColumns)>,
+    block: Option<(usize, Arc<SeriesColumns>)>,
     chunk: Option<(usize, Vec<u8>)>,
+    cache: Option<(&'a BlockCache, SegmentKey)>,
 }
 
 impl StoredReader<'_> {
@@ -130,15 +148,28 @@ impl StoredReader<'_> {
     }
 
     fn series(&mut self, entry: usize) -> Result<SeriesView<'_>, SegmentError> {
-        let StoredSeries { dictionary, len, block_series, blocks, .. } = self.stored;
+        let block_series = self.stored.block_series;
         let number = entry / block_series;
         if self.block.as_ref().is_none_or(|(cached, _)| *cached != number) {
-            let bytes = self.read(blocks[number])?;
-            let count = (len - number * block_series).min(*block_series);
-            let columns = SeriesColumns::decode(&mut Reader::new(&bytes, "series block"), count, dictionary);
-            self.block = Some((number, columns.map_err(SegmentError::corrupt(self.segment.path()))?));
+            self.block = Some((number, self.load_block(number)?));
         }
         Ok(self.block.as_ref().expect("read above").1.get(entry % block_series))
+    }
+
+    fn load_block(&mut self, number: usize) -> Result<Arc<SeriesColumns>, SegmentError> {
+        let StoredSeries { dictionary, len, block_series, blocks, .. } = self.stored;
+        let cached = self.cache.map(|(BlockCache(cache), segment)| (cache, (segment, blocks[number].0)));
+        if let Some(columns) = cached.and_then(|(cache, key)| cache.get(&key)) {
+            return Ok(columns);
+        }
+        let bytes = self.read(blocks[number])?;
+        let count = (len - number * block_series).min(*block_series);
+        let columns = SeriesColumns::decode(&mut Reader::new(&bytes, "series block"), count, dictionary);
+        let columns = Arc::new(columns.map_err(SegmentError::corrupt(self.segment.path()))?);
+        if let Some((cache, key)) = cached {
+            cache.insert(key, columns.clone(), columns.heap_bytes());
+        }
+        Ok(columns)
     }
 
     /// Passes an encoded posting list and the number of series to `decode`.
@@ -170,7 +201,15 @@ impl<'a> SeriesReader<'a> {
             file: None,
             block: None,
             chunk: None,
+            cache: None,
         })))
+    }
+
+    /// Shares the blocks of `segment` through `cache`.
+    pub(crate) fn use_cache(&mut self, cache: &'a BlockCache, segment: SegmentKey) {
+        if let Source::Stored(reader) = &mut self.0 {
+            reader.cache = Some((cache, segment));
+        }
     }
 
     pub(crate) fn dictionary(&self) -> &'a Dictionary {

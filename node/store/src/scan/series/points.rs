@@ -41,6 +41,9 @@ const SERIES_POINTS: u64 = 4;
 /// the head's batches again.
 const HEAD_CHUNK_POINTS: usize = 1 << 17;
 
+/// With more series of one shard, decoding their blocks is a small part of the work, and not worth the cache.
+const CACHED_SHARD_SERIES_MAX: usize = 16;
+
 /// Implements [`Scan::samples`](oteld_columnar::scan::Scan::samples).
 pub(crate) fn scan(
     sources: &Sources<'_>,
@@ -344,6 +347,12 @@ impl<'a> Pass<'a> {
         let mut index = source.index();
         let dictionary = index.dictionary();
         let sources = self.sources;
+        if let MetricSource::Segment(segment) = source
+            && selected.iter().all(|(_, entries)| entries.len() <= CACHED_SHARD_SERIES_MAX)
+        {
+            let meta = &segment.open.meta;
+            index.reader.use_cache(sources.block_cache, [meta.id, meta.info.checksum]);
+        }
         let tiered = source.tiered_pages(sources, selected);
         let mut prefetcher = PagePrefetcher::expecting(&[ColumnRole::All]);
         let mut prefetch = |index| {

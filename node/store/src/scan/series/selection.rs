@@ -234,7 +234,9 @@ impl<'a> SeriesIndex<'a> {
         let total = self.reader.len() as u64;
 
         // The selector becomes an intersection of conjuncts, each a union of posting lists.
-        let metrics = (0..).zip(&dictionary.metrics).filter(|(_, metric)| select.matches_metric(metric));
+        let metrics = dictionary
+            .metrics_within(select.name_words())
+            .filter(|(_, metric)| select.matches_metric(metric));
         let lists: Vec<_> = metrics.map(|(index, _)| PostingKey::Metric(index)).collect();
         let mut conjuncts = vec![Conjunct { lists, keys: Vec::new() }];
         if !conjuncts[0].lists.is_empty() {

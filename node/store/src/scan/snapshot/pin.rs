@@ -15,6 +15,7 @@ use crate::manifest::cursor::Cursors;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
 use crate::memtable::PinnedBucket;
+use crate::segment::BlockCache;
 use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
 use crate::segment::trace_id_cache::TraceIdCache;
@@ -27,6 +28,7 @@ pub struct Pin {
     pub(crate) write_times: Arc<WriteTimes>,
     pub(crate) dropped: Arc<DroppedShards>,
     pub(crate) trace_id_cache: Arc<TraceIdCache>,
+    pub(crate) block_cache: Arc<BlockCache>,
     pub(crate) floors: Arc<Floors>,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) deletion_matcher: Option<DeletionMatcher>,

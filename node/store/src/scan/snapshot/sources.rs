@@ -22,7 +22,7 @@ use crate::memtable::{MemParts, PinnedBucket};
 use crate::segment::deleted::DeletionVector;
 use crate::segment::open::{LoadedSegment, OpenSegment};
 use crate::segment::trace_id_cache::TraceIdCache;
-use crate::segment::{PageInfo, Segment, SegmentError, SegmentFile};
+use crate::segment::{BlockCache, PageInfo, Segment, SegmentError, SegmentFile};
 
 /// Number of segments to prefetch from the object store ahead of the scan.
 const PREFETCH_SEGMENTS: usize = 16;
@@ -110,6 +110,7 @@ pub(crate) struct Sources<'a> {
     pub(crate) scope: &'a ScanScope,
     pub(crate) budget: &'a ScanBudget,
     pub(crate) trace_id_cache: &'a TraceIdCache,
+    pub(crate) block_cache: &'a BlockCache,
     times: Times,
     rows_read: &'a AtomicU64,
     /// The memtable rows: request parts for logs and spans, and whole buckets for metrics.
@@ -205,6 +206,7 @@ impl<'a> Sources<'a> {
             scope,
             budget,
             trace_id_cache: &pin.trace_id_cache,
+            block_cache: &pin.block_cache,
             times,
             rows_read: &pin.rows_read,
             parts: Vec::new(),
