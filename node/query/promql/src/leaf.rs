@@ -11,6 +11,7 @@ use oteld_columnar::model::{Metric, Resource, Scope, Series, Signal, Window};
 use oteld_columnar::scan::{
     PointProjection, ScanBudget, ScanScope, SelectSeries, SeriesPredicate, SeriesSamples, select_ha_replicas,
 };
+use oteld_columnar::series::NameWords;
 use oteld_query_foundation::footprint::grow;
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
 
@@ -29,17 +30,31 @@ use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
 use super::{
-    Census, Evidence, LeafSeries, Newcomer, Run, SamplesReply, SamplesRequest, Selector, Windows, describe,
-    samples, target_info,
+    Census, Evidence, LeafSeries, Newcomer, Run, SamplesBatch, SamplesReply, SamplesRequest, Selector,
+    Windows, describe, samples, target_info,
 };
 
 /// Reads or aggregates the samples of each selector.
 ///
 /// # Errors
 /// [`QueryErrorKind::Limit`] if the series or sample limit is exceeded, and any scan error.
-pub fn leaf(
+pub fn leaf(context: &LeafContext<'_>, request: &SamplesRequest) -> Result<SamplesReply, QueryError> {
+    reply(context, request, &Promotion::new(&context.limits.promoted_attributes))
+}
+
+/// Same as [`leaf`] for each request.
+pub fn batch(
+    context: &LeafContext<'_>,
+    SamplesBatch(requests): &SamplesBatch,
+) -> Result<Vec<SamplesReply>, QueryError> {
+    let promotion = Promotion::new(&context.limits.promoted_attributes);
+    requests.iter().map(|request| reply(context, request, &promotion)).collect()
+}
+
+fn reply(
     context: &LeafContext<'_>,
     SamplesRequest(selectors): &SamplesRequest,
+    promotion: &Promotion,
 ) -> Result<SamplesReply, QueryError> {
     let mut state = ReplyState::default();
     let mut selected = Vec::new();
@@ -51,7 +66,7 @@ pub fn leaf(
             continue;
         }
         context.budget.profile().describe(|| describe::samples(selector));
-        let (series, aggregate) = select(context, selector, &mut state)?;
+        let (series, aggregate) = select(context, selector, promotion, &mut state)?;
         selected.push(series);
         aggregates.extend(aggregate);
     }
@@ -178,6 +193,10 @@ struct ScanFilter<'a, 'm> {
 }
 
 impl SelectSeries for ScanFilter<'_, '_> {
+    fn name_words(&self) -> NameWords {
+        self.matcher.borrow().families.name_words
+    }
+
     fn matches_metric(&mut self, metric: &Arc<Metric>) -> bool {
         let matcher = &mut *self.matcher.borrow_mut();
         let is_distribution = !metric.kind.is_scalar();
@@ -389,6 +408,7 @@ impl SeriesCollector<'_> {
 fn select(
     context: &LeafContext<'_>,
     selector: &Selector,
+    promotion: &Promotion,
     ReplyState { used, sources, ended, censuses, newcomers, warnings }: &mut ReplyState,
 ) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
     selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
@@ -396,11 +416,10 @@ fn select(
     // The series that feed an aggregation are not held, so they do not count.
     let series_max = if selector.aggregation.is_some() { usize::MAX } else { context.limits.series_max };
     let budget = context.budget.with_series_max(series_max);
-    let promotion = Promotion::new(&context.limits.promoted_attributes);
     let hasher = LabelHasher::of(selector);
     let matcher = RefCell::new(SeriesMatcher {
         families: Families::new(&matchers),
-        labels: LabelReader::new(&matchers, &promotion),
+        labels: LabelReader::new(&matchers, promotion),
         matchers: &matchers,
         matched_distributions: false,
         matched_deltas: false,
@@ -433,7 +452,7 @@ fn select(
         && hasher.is_none_or(|hasher| hasher.covers_target_info())
     {
         let scope = scope(context, selector.windows.start_ms(), selector.windows.last_ms);
-        for one in target_info::leaf(context, &matchers, &promotion, selector, &scope)? {
+        for one in target_info::leaf(context, &matchers, promotion, selector, &scope)? {
             used.add(context, 1, one.sample_count())?;
             context.budget.reserve(one.heap_bytes())?;
             grow(&mut series, 1, context.budget)?;

@@ -226,6 +226,10 @@ impl SamplesRequest {
     }
 }
 
+/// The requests of several queries of one tenant, which share a round trip and a snapshot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SamplesBatch(pub Vec<SamplesRequest>);
+
 /// A request for names, labels or metadata of the series that have a point in `(start_ms, end_ms]` and match any
 /// of `selectors`. An empty selector list matches all series.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -27,6 +27,9 @@ impl LeafRequest {
         match self {
             Self::Tenants(_) | Self::TenantSizes(_) | Self::WindowSizes(_) => Extent::AllTenants,
             Self::Samples(request) => Extent::From(request.earliest_unix_nano()),
+            Self::SamplesBatch(batch) => {
+                Extent::From(batch.0.iter().map(|request| request.earliest_unix_nano()).min().unwrap_or(0))
+            }
             Self::LogEntries(request) => Extent::From(request.time_unix_nano.start),
             Self::LogStreams(request) => Extent::From(request.time_unix_nano.start),
             Self::LogVolumes(request) => Extent::From(request.time_unix_nano.start),

@@ -92,6 +92,7 @@ macro_rules! requests {
 requests! {
     // PromQL and rollups.
     Samples(promql::SamplesRequest) -> promql::SamplesReply = promql::leaf::leaf;
+    SamplesBatch(promql::SamplesBatch) -> Vec<promql::SamplesReply> = promql::leaf::batch;
     Catalog(promql::CatalogRequest) -> promql::Catalog = promql::listing::leaf;
     Exemplars(promql::ExemplarsRequest) -> Vec<promql::ExemplarSeries> = promql::exemplars::leaf;
     Cardinality(promql::CardinalityRequest) -> promql::Cardinality = promql::cardinality::leaf;
@@ -199,6 +200,7 @@ impl LeafRequest {
             Self::SpanMetrics(request) if !request.needs_whole_traces() => Partitioning::ByStore,
             Self::Compare(request) if !request.needs_whole_traces() => Partitioning::ByStore,
             Self::Samples(_)
+            | Self::SamplesBatch(_)
             | Self::Search(_)
             | Self::Traces(_)
             | Self::Names(_)
@@ -292,6 +294,7 @@ impl LeafReply {
     pub fn decoded_bytes(&self, wire_bytes: usize) -> usize {
         match self {
             Self::Samples(reply) => reply.bytes(),
+            Self::SamplesBatch(replies) => replies.iter().map(promql::SamplesReply::bytes).sum(),
             Self::Catalog(catalog) => catalog.bytes(),
             Self::Exemplars(series) => series.iter().map(promql::ExemplarSeries::bytes).sum(),
             Self::Cardinality(counts) => counts.bytes(),

@@ -10,7 +10,8 @@ use oteld_env::Stage;
 use oteld_query::analysis::statistics::series::is_statistics_name;
 use oteld_query::promql::rollup::Coverage;
 use oteld_query::promql::{
-    Data, Execution, Matcher, MatrixSeries, Plan, QueryOutput, Timeline, is_quick_to_plan,
+    Data, Execution, Matcher, MatrixSeries, Plan, QueryOutput, SamplesBatch, SamplesReply, SamplesRequest,
+    Timeline, is_quick_to_plan,
 };
 use oteld_query::result_cache::{Evaluation, Refresh};
 use oteld_query::usage::read_keys;
@@ -148,39 +149,102 @@ pub(crate) async fn execute<T: Send + 'static>(
     state: &ReadState,
     tenant: &TenantView,
     options: LeafOptions,
-    mut plan: Plan,
-    mut respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
+    plan: Plan,
+    respond: impl FnOnce(QueryOutput, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T, QueryError> {
+    let respond = |mut outputs: Vec<QueryOutput>, budget| respond(outputs.remove(0), budget);
+    execute_together(state, tenant, options, vec![plan], respond).await
+}
+
+/// A query between its rounds.
+struct Running {
+    execution: Execution,
+    warnings: BTreeSet<String>,
+    output: Option<QueryOutput>,
+}
+
+/// Same as [`execute`] for several plans, which share their round trips and their limits. Fails if any of them does. Several
+/// plans need [`Feature::AlertGuarantee`](oteld_cluster::state::Feature::AlertGuarantee), and a view of one tenant.
+pub(crate) async fn execute_together<T: Send + 'static>(
+    state: &ReadState,
+    tenant: &TenantView,
+    options: LeafOptions,
+    plans: Vec<Plan>,
+    mut respond: impl FnOnce(Vec<QueryOutput>, Arc<ScanBudget>) -> Result<T, QueryError> + Send + 'static,
+) -> Result<T, QueryError> {
+    let mut queries = Vec::with_capacity(plans.len());
+    for plan in plans {
+        queries.push(start(state, tenant, options, plan).await?);
+    }
+    loop {
+        // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
+        let waiting = state.leaf_client.budget(tenant);
+        waiting.reserve(queries.iter().map(|query| query.execution.bytes()).sum())?;
+        let requests =
+            queries.iter().map(|query| query.output.is_none().then(|| query.execution.request())?);
+        let QueryOutcome { value: replies, incomplete, budget, .. } =
+            fetch(state, tenant, options, requests.collect()).await?;
+        drop(waiting);
+
+        // The blocking task takes the state of the queries, and returns it if another round is needed.
+        let limits = state.limits.clone();
+        let round = merge(state, move || {
+            for (query, replies) in queries.iter_mut().zip(replies).filter(|(of, _)| of.output.is_none()) {
+                query.warnings.extend(incomplete.iter().cloned());
+                query.output = query.execution.advance(replies, &limits, &budget)?;
+                query.output.iter_mut().for_each(|output| output.warnings.append(&mut query.warnings));
+            }
+            if queries.iter().any(|query| query.output.is_none()) {
+                return Ok(ControlFlow::Continue((queries, respond)));
+            }
+            respond(queries.into_iter().filter_map(|query| query.output).collect(), budget)
+                .map(ControlFlow::Break)
+        });
+        (queries, respond) = match round.await? {
+            ControlFlow::Continue(unfinished) => unfinished,
+            ControlFlow::Break(response) => return Ok(response),
+        };
+    }
+}
+
+async fn start(
+    state: &ReadState,
+    tenant: &TenantView,
+    options: LeafOptions,
+    mut plan: Plan,
+) -> Result<Running, QueryError> {
     record_reads(state, tenant, options, &plan);
     let mut warnings = use_rollups(state, tenant, options, &mut plan).await?;
     let names_statistics = |key: String| key.strip_prefix('=').is_some_and(is_statistics_name);
     if tenant.is_restricted() && read_keys(&plan).any(names_statistics) {
         warnings.insert(HIDDEN_STATISTICS.to_owned());
     }
-    let mut execution = Execution::new(plan);
-    loop {
-        // Each round has its own budget, so the state of earlier rounds needs one while the leaves work.
-        let waiting = state.leaf_client.budget(tenant);
-        waiting.reserve(execution.bytes())?;
-        let QueryOutcome { value: replies, incomplete, budget, .. } =
-            run_optional(state, tenant, execution.request(), options).await?;
-        drop(waiting);
-        warnings.extend(incomplete);
+    Ok(Running { execution: Execution::new(plan), warnings, output: None })
+}
 
-        // The blocking task takes the query's state, and returns it if another round is needed.
-        let limits = state.limits.clone();
-        let round = merge(state, move || {
-            let Some(mut output) = execution.advance(replies, &limits, &budget)? else {
-                return Ok(ControlFlow::Continue((execution, warnings, respond)));
-            };
-            output.warnings.extend(warnings);
-            respond(output, budget).map(ControlFlow::Break)
-        });
-        (execution, warnings, respond) = match round.await? {
-            ControlFlow::Continue(unfinished) => unfinished,
-            ControlFlow::Break(response) => return Ok(response),
-        };
+/// Sends the requests of one round, and returns the replies to each.
+async fn fetch(
+    state: &ReadState,
+    tenant: &TenantView,
+    options: LeafOptions,
+    mut requests: Vec<Option<SamplesRequest>>,
+) -> Result<QueryOutcome<Vec<Vec<SamplesReply>>>, QueryError> {
+    if let [request] = &mut requests[..] {
+        return Ok(run_optional(state, tenant, request.take(), options).await?.map(|replies| vec![replies]));
     }
+    let mut by_request = vec![Vec::new(); requests.len()];
+    let (indexes, batch): (Vec<_>, Vec<_>) =
+        requests.into_iter().enumerate().filter_map(|(index, request)| Some((index, request?))).unzip();
+    let batch = (!batch.is_empty()).then_some(SamplesBatch(batch));
+    run_optional(state, tenant, batch, options).await?.try_map(|by_leaf| {
+        for replies in by_leaf {
+            if replies.len() != indexes.len() {
+                return Err(QueryError::wrong_reply());
+            }
+            indexes.iter().zip(replies).for_each(|(index, reply)| by_request[*index].push(reply));
+        }
+        Ok(by_request)
+    })
 }
 
 /// Passes the raw samples that a selector has within `time_ms`, including stale markers, to `respond` on the blocking pool.

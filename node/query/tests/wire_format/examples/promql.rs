@@ -4,8 +4,8 @@ use oteld_columnar::model::Resolution;
 use oteld_query::Limits;
 use oteld_query::promql::rollup::{BuildRequest, RollupPolicy, RollupTier};
 use oteld_query::promql::{
-    CardinalityRequest, CatalogRequest, CatalogWhat, ExemplarsRequest, LOOKBACK_MS, Plan, SamplesRequest,
-    Timeline,
+    CardinalityRequest, CatalogRequest, CatalogWhat, ExemplarsRequest, LOOKBACK_MS, Plan, SamplesBatch,
+    SamplesRequest, Timeline,
 };
 
 use super::Example;
@@ -47,7 +47,12 @@ pub(super) fn queries(fixture: &Fixture) -> Vec<Example> {
         ),
     ];
     let first_rounds = plans.into_iter().map(|(name, plan)| (name, plan.leaf_request().unwrap().into()));
-    first_rounds.chain([("promql-conclusions", with_conclusions().into())]).collect()
+    let batch = ["requests_total", "sum(orders_total)"].map(|query| plan(query).leaf_request().unwrap());
+    let others = [
+        ("promql-conclusions", with_conclusions().into()),
+        ("promql-batch", SamplesBatch(batch.into()).into()),
+    ];
+    first_rounds.chain(others).collect()
 }
 
 /// Returns a later round of a query, after the front has found a replaced instance and a service behind gateways.
