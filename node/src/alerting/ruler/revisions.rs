@@ -22,8 +22,8 @@ use crate::read::execute::change_feed::ChangeFeed;
 pub(super) const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The revisions of a group may take this share of the time that its evaluations take.
 const EVALUATION_SHARE: f64 = 0.15;
-/// The revisions of all groups may take this share of a core besides, so that a few rules are revised promptly.
-const CORE_SHARE: f64 = 0.01;
+/// Revisions are prompt while those of all groups take less than this share of a core, as with a few dozen rules.
+const CORE_SHARE: f64 = 0.005;
 /// The most of that share that a front saves up.
 const CREDIT_MAX: Duration = Duration::from_secs(10);
 /// A late alert fires for this many intervals beyond the next revision, which may extend it.
@@ -46,8 +46,9 @@ impl Credit {
     fn pause_after(&mut self, cost: Duration, load: f64) -> Duration {
         let elapsed = std::mem::replace(&mut self.updated, Instant::now()).elapsed();
         self.left = CREDIT_MAX.min(self.left + elapsed.mul_f64(CORE_SHARE));
-        if let Some(left) = self.left.checked_sub(cost) {
-            self.left = left;
+        let is_covered = cost <= self.left;
+        self.left = self.left.saturating_sub(cost);
+        if is_covered {
             return PAUSE_MIN;
         }
         let seconds =
@@ -164,7 +165,7 @@ mod tests {
         let mut seconds =
             |cost_ms, load| credit.pause_after(Duration::from_millis(cost_ms), load).as_secs_f64().round();
         assert_eq!([seconds(9990, 0.0005), seconds(30, 0.0005), seconds(30, 0.0)], [5.0, 400.0, 900.0]);
-        sleep(Duration::from_secs(3)).await;
+        sleep(Duration::from_secs(7)).await;
         assert_eq!([seconds(30, 0.0005), seconds(30, 0.0005)], [5.0, 400.0]);
     }
 }
