@@ -19,16 +19,18 @@ pub(crate) struct QueriedAnnotations {
 }
 
 impl QueriedAnnotations {
-    /// Returns `None` if no annotation of the rule has the word `query` in an action.
+    /// Returns `None` if no annotation of the rule runs a query.
     pub(crate) fn of(rule: &Rule, evaluated_at_ms: i64) -> Option<Self> {
-        let queried = rule.annotations.iter().filter(|(_, template)| {
-            let mut actions = template.split("{{").skip(1).filter_map(|rest| rest.rsplit_once("}}"));
-            actions
-                .any(|(action, _)| action.split(|c: char| !c.is_alphanumeric()).any(|word| word == "query"))
-        });
+        let queried = rule.annotations.iter().filter(|(_, template)| calls_query(template));
         let names = Vec::from_iter(queried.map(|(name, _)| name.clone()));
         (!names.is_empty()).then_some(QueriedAnnotations { evaluated_at_ms, names })
     }
+}
+
+/// Returns whether a template has the word `query` in an action.
+pub(crate) fn calls_query(template: &str) -> bool {
+    let mut actions = template.split("{{").skip(1).filter_map(|rest| rest.rsplit_once("}}"));
+    actions.any(|(action, _)| action.split(|c: char| !c.is_alphanumeric()).any(|word| word == "query"))
 }
 
 /// The times of a deletion, in Unix milliseconds.

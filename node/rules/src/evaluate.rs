@@ -6,10 +6,11 @@ use oteld_query::QueryError;
 use oteld_query::promql::{LOOKBACK_MS, Labels, Sample};
 use oteld_query::senders::SendersRequest;
 
+use crate::batches::Dependencies;
 use crate::erasure::Erasures;
 use crate::expand::{Expander, Expansion};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
-use crate::health::{self, Check, Finding, SENDERS_EXPRESSION};
+use crate::health::{self, Check, Finding};
 use crate::lost_data::Resolutions;
 use crate::series::{self, Output};
 use crate::state::{GroupState, RuleState, is_outage};
@@ -80,6 +81,10 @@ pub trait Backend: Sync {
     /// Runs a query. It must fail with [`Unavailable`](oteld_query::QueryErrorKind::Unavailable) if the result may be partial.
     fn query(&self, query: Query) -> impl Future<Output = Result<Answer, QueryError>> + Send;
 
+    /// Same as [`Backend::query`] for each of several PromQL queries. Returns `None` if they must run separately, as after
+    /// any error.
+    fn query_together(&self, queries: Vec<Query>) -> impl Future<Output = Option<Vec<Answer>>> + Send;
+
     /// Lists the services with rows, and fails like [`Backend::query`]. See [`Query::source_tenants`].
     fn senders(
         &self,
@@ -130,6 +135,16 @@ pub struct Evaluator<B> {
     /// The series of each rule that may be stored without a stale marker.
     open_series: BTreeMap<RuleKey, BTreeSet<Labels>>,
     senders: SenderWatch,
+    dependencies: Dependencies,
+}
+
+/// A rule whose result is ready to be stored.
+struct Evaluated<'a> {
+    key: RuleKey,
+    rule: &'a Rule,
+    state: RuleState,
+    lacks_input: bool,
+    output: Result<Output, QueryError>,
 }
 
 /// The parameters of one evaluation of a group.
@@ -156,6 +171,7 @@ impl<B: Backend> Evaluator<B> {
             default_offset_ms,
             open_series: BTreeMap::new(),
             senders: SenderWatch::default(),
+            dependencies: Dependencies::default(),
         }
     }
 
@@ -173,47 +189,46 @@ impl<B: Backend> Evaluator<B> {
         let tick = tick_at(time_ms);
         let mut incomplete = incomplete.clone();
 
-        // Rules run in order, because a rule may read the output of an earlier one.
+        if !self.dependencies.is_of(&group.rules) {
+            let rules = group.rules.clone();
+            self.dependencies = self.backend.compute(move || Dependencies::new(rules)).await;
+        }
+
+        // Batches run in order, because a rule may read the output of an earlier one.
+        let keyed = Vec::from_iter(group.keyed_rules());
         let mut rules = BTreeMap::new();
         let mut write_outage = None;
-        for (key, rule) in Vec::from_iter(group.keyed_rules()) {
+        for batch in self.dependencies.batches(&keyed, &previous) {
             let started_ms = self.backend.now_ms();
-            let state = previous.rules.remove(&key);
-            if let Some(state) = &state {
-                self.recover_open_series(key, rule, state, tick_at(previous.time_ms)).await;
-            }
-            let mut state = state.unwrap_or_default();
-            let lacks_input = reads_any(rule, &incomplete);
-            let output = match rule.kind {
-                RuleKind::Recording => self.record(rule, &mut state.warning, tick).await,
-                RuleKind::Alerting => self.alert(rule, &mut state, tick, lacks_input).await,
-            };
-            if rule.for_ms > 0 && state.is_restoring(time_ms) {
-                self.open_series.entry(key).or_default().extend(series::as_pending(&state, time_ms));
+            let last = tick_at(previous.time_ms);
+            let mut evaluated = Vec::with_capacity(batch.len());
+            let mut answers = self.query_together(batch, tick).await.into_iter();
+            for &(key, rule) in batch {
+                let state = previous.rules.remove(&key);
+                if let Some(state) = &state {
+                    self.recover_open_series(key, rule, state, last).await;
+                }
+                let mut state = state.unwrap_or_default();
+                let lacks_input = reads_any(rule, &incomplete);
+                let answer = answers.next();
+                let output = match rule.kind {
+                    RuleKind::Recording => self.record(rule, answer, &mut state.warning, tick).await,
+                    RuleKind::Alerting => self.alert(rule, answer, &mut state, tick, lacks_input).await,
+                };
+                if rule.for_ms > 0 && state.is_restoring(time_ms) {
+                    self.open_series.entry(key).or_default().extend(series::as_pending(&state, time_ms));
+                }
+                evaluated.push(Evaluated { key, rule, state, lacks_input, output });
             }
 
-            let (error, write_error) = match output {
-                // Each further write would delay the alerts by its timeout.
-                Ok(_) if write_outage.is_some() => (None, write_outage.clone()),
-                Ok(output) => (None, self.store(key, output, tick.query_ms).await.err()),
-                Err(error) => (Some(error), None),
-            };
-            write_outage = write_outage.or(write_error.clone().filter(is_outage));
-
-            // Propagate outages through recorded metrics, so that dependent alerts do not mistake missing
-            // input for a resolved condition.
-            if rule.kind == RuleKind::Recording {
-                state.started_at_ms = state.started_at_ms.or(error.is_none().then_some(time_ms));
-                state.track_outage(error.iter().chain(&write_error).any(is_outage), time_ms);
-                incomplete.extend((lacks_input || state.outage_ms.is_some()).then(|| rule.name.clone()));
+            let write_errors = self.store_batch(&evaluated, tick.query_ms, &mut write_outage).await;
+            let elapsed_ms = (self.backend.now_ms() - started_ms).max(0) / batch.len() as i64;
+            for (evaluated, write_error) in evaluated.into_iter().zip(write_errors) {
+                let key = evaluated.key;
+                let mut state = evaluated.conclude(write_error, time_ms, &mut incomplete);
+                state.elapsed_ms = elapsed_ms;
+                rules.insert(key, state);
             }
-            [state.error, state.write_error] =
-                [error, write_error].map(|error| error.map(|error| error.message));
-            let has_failed =
-                state.error.is_some() || rule.kind == RuleKind::Recording && state.write_error.is_some();
-            state.failing_since_ms = has_failed.then(|| state.failing_since_ms.unwrap_or(time_ms));
-            state.elapsed_ms = (self.backend.now_ms() - started_ms).max(0);
-            rules.insert(key, state);
         }
 
         // Rules that were removed from the group must not leave their series open.
@@ -241,20 +256,33 @@ impl<B: Backend> Evaluator<B> {
         let output = match rule.kind {
             RuleKind::Alerting => series::of_alerts(state),
             // Without a stale marker, a series still ends after the lookback period.
-            RuleKind::Recording => self.record(rule, &mut None, last).await.unwrap_or_default(),
+            RuleKind::Recording => self.record(rule, None, &mut None, last).await.unwrap_or_default(),
         };
         self.open_series.insert(key, output.into_keys().collect());
     }
 
-    /// Runs the query of a rule, and replaces `warning`.
+    /// Returns the answers for all rules of a batch, or none.
+    async fn query_together(&self, batch: &[(RuleKey, &Rule)], tick: Tick<'_>) -> Vec<Answer> {
+        if batch.len() == 1 {
+            return Vec::new();
+        }
+        let queries = batch.iter().map(|(_, rule)| Query::of(rule, tick.group, tick.query_ms));
+        self.backend.query_together(queries.collect()).await.unwrap_or_default()
+    }
+
+    /// Runs the query of a rule unless it has an `answer`, and replaces `warning`.
     async fn query(
         &self,
         rule: &Rule,
+        answer: Option<Answer>,
         warning: &mut Option<String>,
         tick: Tick<'_>,
     ) -> Result<Vector, QueryError> {
         *warning = None;
-        let answer = self.backend.query(Query::of(rule, tick.group, tick.query_ms)).await?;
+        let answer = match answer {
+            Some(answer) => answer,
+            None => self.backend.query(Query::of(rule, tick.group, tick.query_ms)).await?,
+        };
         *warning = answer.warning;
         if let Some(warning) = warning.as_mut().filter(|warning| warning.len() > WARNING_BYTES_MAX) {
             warning.replace_range(warning.floor_char_boundary(WARNING_BYTES_MAX).., "...");
@@ -265,10 +293,11 @@ impl<B: Backend> Evaluator<B> {
     async fn record(
         &self,
         rule: &Rule,
+        answer: Option<Answer>,
         warning: &mut Option<String>,
         tick: Tick<'_>,
     ) -> Result<Output, QueryError> {
-        let result = self.query(rule, warning, tick).await?;
+        let result = self.query(rule, answer, warning, tick).await?;
         let rule = rule.clone();
         let limit = tick.group.limit;
         self.backend.compute(move || series::recorded(&rule, limit, result)).await
@@ -277,21 +306,19 @@ impl<B: Backend> Evaluator<B> {
     async fn alert(
         &mut self,
         rule: &Rule,
+        answer: Option<Answer>,
         state: &mut RuleState,
         tick: Tick<'_>,
         lacks_input: bool,
     ) -> Result<Output, QueryError> {
+        let whole = |alerts| Expansion { alerts, omitted: 0 };
         let current = match Check::of(rule) {
+            Some(Check::SenderStopped) => {
+                self.senders.alerts(&self.backend, rule, state, tick.time_ms).await.map(whole)
+            }
             // These must fire while storage is down, and while the tenant has too many alerts.
-            Some(check) => {
-                let alerts = health::alerts(rule, self.backend.findings(check), tick.time_ms);
-                Ok(Expansion { alerts, omitted: 0 })
-            }
-            None if rule.expression == SENDERS_EXPRESSION => {
-                let alerts = self.senders.alerts(&self.backend, rule, state, tick.time_ms).await;
-                alerts.map(|alerts| Expansion { alerts, omitted: 0 })
-            }
-            None => self.current_alerts(rule, state, tick).await,
+            Some(check) => Ok(whole(health::alerts(rule, self.backend.findings(check), tick.time_ms))),
+            None => self.current_alerts(rule, answer, state, tick).await,
         };
         state.track_outage(lacks_input || current.as_ref().is_err_and(is_outage), tick.time_ms);
         let Expansion { alerts, omitted } = current?;
@@ -305,10 +332,11 @@ impl<B: Backend> Evaluator<B> {
     async fn current_alerts(
         &self,
         rule: &Rule,
+        answer: Option<Answer>,
         state: &mut RuleState,
         tick: Tick<'_>,
     ) -> Result<Expansion, QueryError> {
-        let result = self.query(rule, &mut state.warning, tick).await?;
+        let result = self.query(rule, answer, &mut state.warning, tick).await?;
         let active = state.active().map(|(labels, _)| labels.clone()).collect();
         let expander = Expander { backend: &self.backend, external: &self.external, rule, tick };
         let Expansion { mut alerts, mut omitted } = expander.alerts(result, active).await?;
@@ -331,18 +359,53 @@ impl<B: Backend> Evaluator<B> {
         Ok(Expansion { alerts, omitted })
     }
 
-    /// Writes the output of a rule, and stale markers for its series that have disappeared.
-    async fn store(&mut self, key: RuleKey, output: Output, time_ms: i64) -> Result<(), QueryError> {
-        let open = self.open_series.entry(key).or_default();
-        let current = BTreeSet::from_iter(output.keys().cloned());
-        // A millisecond earlier, so that a marker never hides the sample of another rule that continues the series.
-        let marker = |labels: &Labels| (labels.clone(), time_ms - 1, series::stale_marker());
-        let mut samples = Vec::from_iter(open.difference(&current).map(marker));
-        samples.extend(output.into_iter().map(|(labels, sample)| (labels, time_ms, sample)));
+    /// Stores the outputs of a batch, and returns the error of each. After an `outage`, each further write would delay the
+    /// alerts by its timeout.
+    async fn store_batch(
+        &mut self,
+        batch: &[Evaluated<'_>],
+        time_ms: i64,
+        outage: &mut Option<QueryError>,
+    ) -> Vec<Option<QueryError>> {
+        let outputs = Vec::from_iter(batch.iter().filter_map(|of| Some((of.key, of.output.as_ref().ok()?))));
+        let joint_error = match outage {
+            Some(outage) => Some(outage.clone()),
+            None => self.store(&outputs, time_ms).await.err(),
+        };
+        let mut errors = Vec::with_capacity(batch.len());
+        for Evaluated { key, output, .. } in batch {
+            let error = match (output, &joint_error) {
+                (Err(_), _) | (_, None) => None,
+                (Ok(_), Some(_)) if outage.is_some() => outage.clone(),
+                (Ok(_), Some(error)) if is_outage(error) || outputs.len() == 1 => Some(error.clone()),
+                // A rejected sample must fail only its own rule.
+                (Ok(output), Some(_)) => self.store(&[(*key, output)], time_ms).await.err(),
+            };
+            *outage = outage.take().or(error.clone().filter(is_outage));
+            errors.push(error);
+        }
+        errors
+    }
+
+    /// Writes the outputs of rules, and stale markers for their series that have disappeared.
+    async fn store(&mut self, outputs: &[(RuleKey, &Output)], time_ms: i64) -> Result<(), QueryError> {
+        let mut samples = Vec::new();
+        for (key, output) in outputs {
+            let open = self.open_series.entry(*key).or_default();
+            // A millisecond earlier, so that a marker never hides the sample of another rule that continues the series.
+            let marker = |labels: &Labels| (labels.clone(), time_ms - 1, series::stale_marker());
+            samples.extend(open.iter().filter(|labels| !output.contains_key(labels)).map(marker));
+            samples.extend(output.iter().map(|(labels, sample)| (labels.clone(), time_ms, sample.clone())));
+        }
         if !samples.is_empty() {
             self.backend.write(samples).await?;
         }
-        *open = current;
+        for (key, output) in outputs {
+            let open = self.open_series.entry(*key).or_default();
+            if !open.iter().eq(output.keys()) {
+                *open = output.keys().cloned().collect();
+            }
+        }
         Ok(())
     }
 
@@ -350,7 +413,7 @@ impl<B: Backend> Evaluator<B> {
     /// tries again.
     async fn end_series(&mut self, is_deleted: impl Fn(&RuleKey) -> bool, time_ms: i64) {
         for key in Vec::from_iter(self.open_series.keys().copied().filter(is_deleted)) {
-            if !self.backend.has_rule(key) && self.store(key, Output::new(), time_ms).await.is_err() {
+            if !self.backend.has_rule(key) && self.store(&[(key, &Output::new())], time_ms).await.is_err() {
                 return;
             }
             self.open_series.remove(&key);
@@ -358,13 +421,35 @@ impl<B: Backend> Evaluator<B> {
     }
 }
 
+impl Evaluated<'_> {
+    /// Returns the next state of the rule. Adds its metric to `incomplete` after an outage, so that dependent alerts do not
+    /// mistake missing input for a resolved condition.
+    fn conclude(
+        self,
+        write_error: Option<QueryError>,
+        time_ms: i64,
+        incomplete: &mut BTreeSet<String>,
+    ) -> RuleState {
+        let Evaluated { rule, mut state, lacks_input, output, .. } = self;
+        let error = output.err();
+        let is_recording = rule.kind == RuleKind::Recording;
+        if is_recording {
+            state.started_at_ms = state.started_at_ms.or(error.is_none().then_some(time_ms));
+            state.track_outage(error.iter().chain(&write_error).any(is_outage), time_ms);
+            incomplete.extend((lacks_input || state.outage_ms.is_some()).then(|| rule.name.clone()));
+        }
+        let has_failed = error.is_some() || is_recording && write_error.is_some();
+        state.failing_since_ms = has_failed.then(|| state.failing_since_ms.unwrap_or(time_ms));
+        [state.error, state.write_error] = [error, write_error].map(|error| error.map(|error| error.message));
+        state
+    }
+}
+
 /// Returns the recorded metrics that lack current samples because of an outage, and the metrics recorded from them.
 /// Alerts that read these metrics must not resolve. `groups` are the evaluated groups of one tenant.
 pub fn incomplete_metrics(groups: &[(&Group, &GroupState)]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for (group, state) in
-        groups.iter().filter(|(_, state)| state.rules.values().any(|rule| rule.outage_ms.is_some()))
-    {
+    for (group, state) in groups.iter().filter(|(_, state)| state.has_outage()) {
         for (key, rule) in group.keyed_rules().filter(|(_, rule)| rule.kind == RuleKind::Recording) {
             names.extend(
                 state.rules.get(&key).filter(|state| state.outage_ms.is_some()).map(|_| rule.name.clone()),

@@ -86,6 +86,12 @@ impl Rule {
             loaded_at_ms: 0,
         }
     }
+
+    /// Yields the labels that have no template.
+    pub(crate) fn fixed_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        let labels = self.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        labels.filter(|(_, value)| !value.contains("{{"))
+    }
 }
 
 impl Group {

@@ -1,7 +1,6 @@
 //! The built-in groups whose alerts report what would otherwise fail in silence.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use oteld_query::promql::Labels;
 
@@ -16,9 +15,6 @@ pub const HEALTH_GROUPS: [&str; 2] = ["health", "senders"];
 /// Marks the alerts of these groups.
 pub const HEALTH_LABEL: &str = "oteld_health";
 
-/// Like that of a [`Check`], it is valid in no query language.
-pub(crate) const SENDERS_EXPRESSION: &str = "stopped_senders()";
-
 const SUMMARY: &str = "summary";
 /// An error quotes names that senders choose.
 const SUMMARY_BYTES_MAX: usize = 1024;
@@ -31,18 +27,25 @@ const STALL_MS: i64 = 3 * 60_000;
 /// Receivers restart and limit their rates, and retries cover that.
 const DESTINATION_FOR_MS: i64 = 5 * 60_000;
 
-/// What a rule of the first group looks for.
+/// What a rule of these groups looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     RuleFailing,
     AlertStorm,
     DestinationFailing,
     DeletionPending,
+    /// The only rule of the second group. The evaluator has its findings.
+    SenderStopped,
 }
 
 impl Check {
-    const ALL: [Check; 4] =
-        [Check::RuleFailing, Check::AlertStorm, Check::DestinationFailing, Check::DeletionPending];
+    const ALL: [Check; 5] = [
+        Check::RuleFailing,
+        Check::AlertStorm,
+        Check::DestinationFailing,
+        Check::DeletionPending,
+        Check::SenderStopped,
+    ];
 
     pub(crate) fn of(rule: &Rule) -> Option<Check> {
         Check::ALL.into_iter().find(|check| check.expression() == rule.expression)
@@ -55,12 +58,9 @@ impl Check {
             Check::AlertStorm => "alert_storms()",
             Check::DestinationFailing => "failing_destinations()",
             Check::DeletionPending => "pending_deletions()",
+            Check::SenderStopped => "stopped_senders()",
         }
     }
-}
-
-pub(crate) fn is_built_in(rule: &Rule) -> bool {
-    Check::of(rule).is_some() || rule.expression == SENDERS_EXPRESSION
 }
 
 /// An instance of the condition of a [`Check`].
@@ -76,31 +76,34 @@ pub fn health_groups(default_interval_ms: i64) -> [Group; 2] {
         for_ms: if check == Check::DestinationFailing { DESTINATION_FOR_MS } else { 0 },
         ..Rule::promql(RuleKind::Alerting, format!("{check:?}"), check.expression().to_owned())
     };
-    let senders = Rule::promql(RuleKind::Alerting, "SenderStopped".to_owned(), SENDERS_EXPRESSION.to_owned());
+    let [in_memory @ .., senders] = Check::ALL.map(rule);
     let group = |name: &str, interval_ms, rules| Group {
         interval_ms: Some(interval_ms),
         ..Group::new(name.to_owned(), rules)
     };
     [
-        group(HEALTH_GROUPS[0], default_interval_ms.min(INTERVAL_MS_MAX), Check::ALL.map(rule).into()),
+        group(HEALTH_GROUPS[0], default_interval_ms.min(INTERVAL_MS_MAX), in_memory.into()),
         group(HEALTH_GROUPS[1], SENDERS_INTERVAL_MS, vec![senders]),
     ]
 }
 
 /// Returns the rules of a group that have failed for at least the default interval, that cannot evaluate a past step, or
-/// whose evaluation is overdue at the end of `watched_ms`, the time for which the caller has been running.
+/// whose evaluation is overdue. `idle_ms` is the time for which the caller has seen no new one, by a monotonic clock.
 pub fn failing_rules(
     file: &str,
     group: &Group,
     state: &GroupState,
     default_interval_ms: i64,
-    watched_ms: Range<i64>,
+    idle_ms: i64,
 ) -> Vec<Finding> {
-    let stall_ms = STALL_MS + 2 * group.interval_ms.unwrap_or(default_interval_ms);
+    let stall = (idle_ms > STALL_MS + 2 * group.interval_ms.unwrap_or(default_interval_ms))
+        .then_some("its group takes too long; split it, or speed up its queries");
+    if stall.is_none()
+        && state.rules.values().all(|own| own.failure().or(own.revision_error.as_deref()).is_none())
+    {
+        return Vec::new();
+    }
     findings(file, group, state, |rule, own| {
-        let idle_ms = watched_ms.end - state.time_ms.max(rule.loaded_at_ms).max(watched_ms.start);
-        let stall =
-            (idle_ms > stall_ms).then_some("its group takes too long; split it, or speed up its queries");
         let is_lasting =
             own.failing_since_ms.is_some_and(|since_ms| state.time_ms - since_ms >= default_interval_ms);
         let error = own.failure().filter(|_| is_lasting).or(own.revision_error.as_deref()).or(stall)?;
@@ -110,6 +113,9 @@ pub fn failing_rules(
 
 /// Returns the rules of a group that have more alerts than can be announced.
 pub fn alert_storms(file: &str, group: &Group, state: &GroupState) -> Vec<Finding> {
+    if state.rules.values().all(|own| own.storm.is_none() && own.alerts.len() <= OPEN_PER_NAME_MAX) {
+        return Vec::new();
+    }
     findings(file, group, state, |rule, own| {
         let firing = own.active().filter(|(_, alert)| alert.state() == AlertState::Firing).count();
         let storm = own.storm.as_ref().filter(|storm| {
@@ -136,14 +142,13 @@ fn findings(
     let unevaluated = RuleState::default();
     let finding = |(key, rule): (_, &Rule)| {
         let summary = summary(rule, state.rules.get(&key).unwrap_or(&unevaluated))?;
-        let fixed = rule.labels.iter().filter(|(_, value)| !value.contains("{{"));
-        let mut labels = Labels::from_iter(fixed.map(|(name, value)| (name.as_str(), value.as_str())));
+        let mut labels = Labels::from_iter(rule.fixed_labels());
         for (name, value) in [("rule", &*rule.name), ("rule_group", &group.name), ("rule_file", file)] {
             labels.set(name, value);
         }
         Some(Finding { labels, summary })
     };
-    group.keyed_rules().filter(|(_, rule)| !is_built_in(rule)).filter_map(finding).collect()
+    group.keyed_rules().filter(|(_, rule)| Check::of(rule).is_none()).filter_map(finding).collect()
 }
 
 /// Converts the findings of a rule's check to pending alerts.

@@ -11,6 +11,7 @@ mod anomalies;
 mod health;
 mod group;
 mod schedule;
+mod batches;
 mod evaluate;
 mod expand;
 mod lost_data;

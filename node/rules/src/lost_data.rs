@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_query::analysis::statistics::series::is_statistics_name;
-use oteld_query::labels::METRIC_NAME;
-use oteld_query::promql::{LOOKBACK_MS, Labels, MatchOp, Plan, format_matchers, quoted};
+use oteld_query::promql::{Labels, format_matchers, quoted};
 use oteld_query::senders::{SendersRequest, Signal, UNNAMED_SENDER};
-use oteld_query::{Limits, QueryError, QueryErrorKind};
+use oteld_query::{QueryError, QueryErrorKind};
 
+use crate::batches::{metric_of, selectors};
 use crate::evaluate::{Backend, Query, Tick, float_of};
 use crate::group::{Language, Rule};
-use crate::health::is_built_in;
+use crate::health::Check;
 use crate::state::RuleState;
 
 /// The samples of one export of a process are at most this far apart.
@@ -53,11 +53,11 @@ impl<B: Backend> Resolutions<'_, B> {
     pub(crate) async fn review(&self, state: &mut RuleState) {
         let Tick { time_ms, query_ms, .. } = self.tick;
         // The rows of a late alert are old by nature.
-        let mut resolved = Vec::from_iter(
+        let resolved = Vec::from_iter(
             (state.alerts.iter_mut())
                 .filter(|(_, alert)| alert.resolved_at_ms == Some(time_ms) && alert.late_ms.is_none()),
         );
-        if resolved.is_empty() || self.rule.language != Language::PromQl || is_built_in(self.rule) {
+        if resolved.is_empty() || self.rule.language != Language::PromQl || Check::of(self.rule).is_some() {
             return;
         }
         let known = resolved.iter().filter_map(|(_, alert)| alert.last_sample_ms);
@@ -67,22 +67,28 @@ impl<B: Backend> Resolutions<'_, B> {
             Ok(found) => found,
             // The next evaluation tries again.
             Err(error) if error.kind == QueryErrorKind::Unavailable => {
-                return resolved.iter_mut().for_each(|(_, alert)| alert.resolved_at_ms = None);
+                for (_, alert) in resolved {
+                    let absent_ms = time_ms - alert.absent_since_ms.unwrap_or(time_ms);
+                    alert.resolved_at_ms.take_if(|_| absent_ms - self.rule.keep_firing_for_ms < HOLD_MS_MAX);
+                }
+                return;
             }
             Err(_) => return,
         };
 
         for (labels, alert) in resolved {
             // A series that has got another sample is only slow, and one of a living process has nothing to report.
-            let series = stopped.get(labels).filter(|series| {
+            let has_stopped = |series: &&StoppedSeries| {
                 alert.last_sample_ms.is_none_or(|known_ms| series.last_sample_ms <= known_ms)
                     && (silent.services.contains(&series.service)
                         || silent.instances.contains(&series.instance))
-            });
+            };
+            let is_held = |series: &StoppedSeries| {
+                silent.services.contains(&series.service) && query_ms - series.last_sample_ms < HOLD_MS_MAX
+            };
+            let series = stopped.get(labels).filter(has_stopped);
             alert.set_last_sample(series.map(|series| series.last_sample_ms));
-            if series.is_some_and(|of| {
-                silent.services.contains(&of.service) && query_ms - of.last_sample_ms < HOLD_MS_MAX
-            }) {
+            if series.is_some_and(is_held) {
                 alert.resolved_at_ms = None;
             }
         }
@@ -95,7 +101,7 @@ impl<B: Backend> Resolutions<'_, B> {
         since_ms: i64,
     ) -> Result<(BTreeMap<Labels, StoppedSeries>, SilentSenders), QueryError> {
         let mut stopped = BTreeMap::new();
-        for selector in self.selectors() {
+        for selector in self.inputs().await {
             stopped.extend(self.stopped_series(&selector, alerts, since_ms).await?);
         }
         let Some(last_ms) = stopped.values().map(|series| series.last_sample_ms).max() else {
@@ -124,24 +130,22 @@ impl<B: Backend> Resolutions<'_, B> {
 
     /// Returns the selectors of the series of clients that the rule reads. Recorded series end with stale markers, so those of
     /// their rules stand for them.
-    fn selectors(&self) -> BTreeSet<String> {
-        let mut selectors = BTreeSet::new();
+    async fn inputs(&self) -> BTreeSet<String> {
+        let mut inputs = BTreeSet::new();
         let mut expanded = BTreeSet::new();
         let mut expressions = vec![self.rule.expression.clone()];
-        while let Some(expression) = expressions.pop().filter(|_| selectors.len() < SELECTORS_MAX) {
-            let plan = Plan::instant(&expression, self.tick.query_ms, LOOKBACK_MS, &Limits::default());
-            for matchers in plan.iter().flat_map(Plan::selectors) {
-                let name = matchers.iter().find(|of| of.name == METRIC_NAME && of.op == MatchOp::Equal);
-                let name = name.map_or("", |matcher| &matcher.value);
+        while let Some(expression) = expressions.pop().filter(|_| inputs.len() < SELECTORS_MAX) {
+            for matchers in self.backend.compute(move || selectors(&expression)).await.unwrap_or_default() {
+                let name = metric_of(&matchers).unwrap_or("");
                 let recorded = self.backend.expressions_of(name);
                 if recorded.is_empty() && !is_statistics_name(name) {
-                    selectors.insert(format_matchers(&matchers));
+                    inputs.insert(format_matchers(&matchers));
                 } else if expanded.insert(name.to_owned()) {
                     expressions.extend(recorded);
                 }
             }
         }
-        selectors
+        inputs
     }
 
     /// Returns the `alerts` for which all series of `selector` have stopped. A series belongs to an alert unless they have

@@ -179,6 +179,11 @@ impl GroupState {
         self.rules.values().filter_map(RuleState::failure).count()
     }
 
+    /// Returns whether the data of any rule is unavailable.
+    pub fn has_outage(&self) -> bool {
+        self.rules.values().any(|rule| rule.outage_ms.is_some())
+    }
+
     /// Estimates the memory of all alerts.
     pub fn alert_bytes(&self) -> usize {
         self.rules.values().map(RuleState::alert_bytes).sum()

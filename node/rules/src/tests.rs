@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use oteld_query::promql::{Labels, NativeHistogram, STALE, Sample, is_stale};
 use oteld_query::senders::{SendersRequest, Signal};
 use oteld_query::template::alert::{AlertTemplate, Context};
@@ -66,6 +67,10 @@ impl Backend for Arc<Mutex<Storage>> {
             vector: storage.select(name, query.time_ms, query.lookback_ms),
             warning: storage.warning.clone(),
         })
+    }
+
+    async fn query_together(&self, queries: Vec<Query>) -> Option<Vec<Answer>> {
+        try_join_all(queries.into_iter().map(|query| self.query(query))).await.ok()
     }
 
     async fn senders(&self, request: SendersRequest, _: &[String]) -> Result<BTreeSet<String>, QueryError> {
@@ -459,7 +464,7 @@ fn rule_is_reported_while_it_keeps_failing() {
     let reports = [true, false, true, true, true, false].map(|fails| {
         world.storage.lock().unavailable = fails.then_some("input").into_iter().collect();
         world.step(true);
-        summaries(failing_rules("f", &world.group, &world.state, MINUTE, 0..world.time_ms)).concat()
+        summaries(failing_rules("f", &world.group, &world.state, MINUTE, 0)).concat()
     });
     let report = "Cannot evaluate the rule copy: no quorum";
     assert_eq!(reports, ["", "", "", report, report, ""]);
@@ -469,12 +474,10 @@ fn rule_is_reported_while_it_keeps_failing() {
 fn group_that_stops_finishing_its_evaluations_is_reported() {
     let mut world = World::new("{alert: A, expr: input}");
     let count =
-        |world: &World, watched_ms| failing_rules("f", &world.group, &world.state, MINUTE, watched_ms).len();
-    assert_eq!([0..5 * MINUTE, 0..6 * MINUTE].map(|watched_ms| count(&world, watched_ms)), [0, 1]);
+        |world: &World, idle_ms| failing_rules("f", &world.group, &world.state, MINUTE, idle_ms).len();
+    assert_eq!([5 * MINUTE, 6 * MINUTE].map(|idle_ms| count(&world, idle_ms)), [0, 1]);
     world.step(true);
-    let last_ms = world.time_ms;
-    let watched = [0..last_ms + 5 * MINUTE, 0..last_ms + 6 * MINUTE, last_ms + MINUTE..last_ms + 6 * MINUTE];
-    assert_eq!(watched.map(|watched_ms| count(&world, watched_ms)), [0, 1, 0]);
+    assert_eq!([5 * MINUTE, 6 * MINUTE].map(|idle_ms| count(&world, idle_ms)), [0, 1]);
 }
 
 const DISK: (&[(&str, &str)], f64) = (&[("job", "node"), ("instance", "a")], 7.0);

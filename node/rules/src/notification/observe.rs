@@ -35,9 +35,7 @@ pub struct RuleOutcome<'a> {
 impl RuleOutcome<'_> {
     /// Returns whether an alert of the rule's name has all labels that the rule sets without a template.
     fn may_produce(&self, labels: &Labels) -> bool {
-        let mut fixed =
-            self.rule.labels.iter().filter(|(name, value)| *name != "alertname" && !value.contains("{{"));
-        fixed.all(|(name, value)| labels.get(name) == value.as_str())
+        self.rule.fixed_labels().all(|(name, value)| name == "alertname" || labels.get(name) == value)
     }
 
     /// Returns whether the rule would have an alert that began to fire at `fired_ms`, if it still did.

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use oteld_query::promql::{Labels, Matcher, Matchers, MatrixSeries, Sample, Timeline, is_stale};
 use oteld_query::senders::SendersRequest;
 use oteld_query::{QueryError, QueryErrorKind};
@@ -76,6 +77,10 @@ impl Backend for Shared {
             (Labels::from_iter([("host", host.to_string())]), Sample::Float(sum as f64))
         };
         Ok(Vec::from_iter(sums.map(sample)).into())
+    }
+
+    async fn query_together(&self, queries: Vec<Query>) -> Option<Vec<Answer>> {
+        try_join_all(queries.into_iter().map(|query| self.query(query))).await.ok()
     }
 
     async fn senders(&self, _: SendersRequest, _: &[String]) -> Result<BTreeSet<String>, QueryError> {
@@ -398,7 +403,7 @@ fn step_that_cannot_be_evaluated_is_reported() {
     let world = World::new(0, &[]);
     world.storage.0.lock().failing_ms = Some(START_MS + 3 * MINUTE);
     let mut world = world.run(5);
-    let findings = |world: &World| failing_rules("f", &world.group, &world.state, MINUTE, 0..0);
+    let findings = |world: &World| failing_rules("f", &world.group, &world.state, MINUTE, 0);
     assert!(
         findings(&world).iter().any(|finding| finding.summary == "Cannot evaluate the rule A: many-to-many")
     );

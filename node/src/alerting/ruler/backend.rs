@@ -74,7 +74,7 @@ impl Backend for GroupBackend {
         let run = |query: Query| async move {
             match query.language {
                 _ if query.text == ANOMALY_EXPRESSION => self.anomalies(view, query.time_ms).await,
-                Language::PromQl => self.promql(view, query).await,
+                Language::PromQl => Ok(self.promql(view, vec![query]).await?.remove(0)),
                 Language::LogQl => self.logql(view, query).await.map(Answer::from),
                 Language::TraceQl => self.traceql(view, query).await.map(Answer::from),
             }
@@ -83,6 +83,15 @@ impl Backend for GroupBackend {
             Err(_) if oteld_env::mutant("failed-rule-query-counted-as-empty") => Ok(Answer::default()),
             result => result,
         }
+    }
+
+    async fn query_together(&self, queries: Vec<Query>) -> Option<Vec<Answer>> {
+        let view = &self.view(&queries.first()?.source_tenants);
+        // Nodes of the previous release lack the request.
+        if view.has_several() || !self.ruler.local.view.state().supports(Feature::AlertGuarantee) {
+            return None;
+        }
+        self.run_after_deletions(view, || self.promql(view, queries.clone())).await.ok()
     }
 
     async fn senders(
@@ -214,23 +223,13 @@ impl GroupBackend {
         self.ruler.env.tasks.blocking(work).await
     }
 
-    async fn promql(
-        &self,
-        view: &TenantView,
-        Query { text, time_ms, lookback_ms, .. }: Query,
-    ) -> Result<Answer, QueryError> {
+    async fn promql(&self, view: &TenantView, queries: Vec<Query>) -> Result<Vec<Answer>, QueryError> {
         let read = &self.ruler.data.read;
-        let limits = self.ruler.data.read.limits.clone();
-        let plan = self.blocking(move || Plan::instant(&text, time_ms, lookback_ms, &limits)).await?;
-        let to_answer = |mut output: QueryOutput, _| {
-            let vector = match output.data {
-                Data::Vector { samples, .. } => samples,
-                Data::Scalar { value, .. } => vec![(Labels::default(), Sample::Float(value))],
-                Data::String { .. } | Data::Matrix(_) => return Err(wrong_type()),
-            };
-            Ok(Answer { vector, warning: output.warnings.pop_first() })
-        };
-        execute::promql::execute(read, view, LeafOptions::default(), plan, to_answer).await
+        let limits = read.limits.clone();
+        let plan = move |query: &Query| Plan::instant(&query.text, query.time_ms, query.lookback_ms, &limits);
+        let plans = self.blocking(move || queries.iter().map(plan).collect::<Result<_, _>>()).await?;
+        let to_answers = |outputs: Vec<QueryOutput>, _| outputs.into_iter().map(to_answer).collect();
+        execute::promql::execute_together(read, view, LeafOptions::default(), plans, to_answers).await
     }
 
     async fn logql(
@@ -328,6 +327,15 @@ impl GroupBackend {
             None => Ok(()),
         }
     }
+}
+
+fn to_answer(mut output: QueryOutput) -> Result<Answer, QueryError> {
+    let vector = match output.data {
+        Data::Vector { samples, .. } => samples,
+        Data::Scalar { value, .. } => vec![(Labels::default(), Sample::Float(value))],
+        Data::String { .. } | Data::Matrix(_) => return Err(wrong_type()),
+    };
+    Ok(Answer { vector, warning: output.warnings.pop_first() })
 }
 
 /// Gives each point its age as its revision, which needs no knowledge of the earlier ones.

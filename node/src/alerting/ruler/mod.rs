@@ -42,6 +42,7 @@ pub(crate) use self::catalog::Catalog;
 use self::catalog::GroupId;
 use self::delivery::{ClueCache, LedgerTable};
 pub(crate) use self::delivery::{Transport, kind_of, target_of};
+use self::findings::Sightings;
 use self::metrics::Counters;
 use self::notify::Alertmanager;
 pub(crate) use self::notify::TENANT_LABEL;
@@ -71,6 +72,7 @@ pub struct Ruler {
     catalog_index: watch::Sender<u64>,
     ownership: Ownership,
     states: watch::Sender<StateTable>,
+    sightings: parking_lot::Mutex<Sightings>,
     scheduler: Scheduler,
     revision_credit: parking_lot::Mutex<Credit>,
     alertmanagers: Vec<Alertmanager>,
@@ -111,6 +113,7 @@ impl Ruler {
                 env.clock.now_unix_nanos(),
                 rules.alert_bytes_max as usize,
             )),
+            sightings: Default::default(),
             scheduler: Scheduler::new(rules.concurrency_max, env.tasks.parallelism()),
             revision_credit: Credit::new().into(),
             alertmanagers: Alertmanager::from_config(&env, rules)?,

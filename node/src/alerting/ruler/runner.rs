@@ -45,6 +45,7 @@ impl Ruler {
                     self.states.send_modify(|table| table.erase(&catalog));
                     self.erase_ledgers(&catalog);
                 }
+                self.sightings.lock().retain(&catalog);
                 tasks.retain(|id, _| catalog.groups.contains_key(id));
                 for (id, group) in &catalog.groups {
                     let task = tasks.entry(id.clone()).or_insert_with(|| {
@@ -95,6 +96,9 @@ impl Ruler {
     fn incomplete_metrics(&self, tenant: &str) -> BTreeSet<String> {
         let catalog = self.catalog();
         let table = self.states.borrow();
+        if !table.has_outage(tenant) {
+            return BTreeSet::new();
+        }
         let evaluated = Vec::from_iter(
             catalog.of_tenant(tenant).filter_map(|(id, group)| Some((&**group, table.get(id)?))),
         );

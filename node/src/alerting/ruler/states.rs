@@ -1,6 +1,6 @@
 //! A front's copy of the latest state of every rule group, and the memory that their alerts take.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_rules::{GroupState, RuleKind};
@@ -45,6 +45,8 @@ pub(super) struct StateTable {
     pub incarnation: u64,
     sequence: u64,
     snapshots: BTreeMap<GroupId, Arc<Snapshot>>,
+    /// The groups that have a rule whose data is unavailable.
+    outages: BTreeSet<GroupId>,
     /// The size of each group's alerts, including what its running evaluation has added.
     alert_bytes: BTreeMap<GroupId, usize>,
     alert_bytes_max: usize,
@@ -52,8 +54,8 @@ pub(super) struct StateTable {
 
 impl StateTable {
     pub(super) fn new(incarnation: u64, alert_bytes_max: usize) -> Self {
-        let (snapshots, alert_bytes) = Default::default();
-        StateTable { incarnation, sequence: 0, snapshots, alert_bytes, alert_bytes_max }
+        let (snapshots, outages, alert_bytes) = Default::default();
+        StateTable { incarnation, sequence: 0, snapshots, outages, alert_bytes, alert_bytes_max }
     }
 
     /// Charges up to `wanted_bytes` of further alerts to a group until its next state is merged, and returns how many. Their
@@ -77,6 +79,10 @@ impl StateTable {
 
     pub(super) fn get(&self, id: &GroupId) -> Option<Arc<Snapshot>> {
         self.snapshots.get(id).cloned()
+    }
+
+    pub(super) fn has_outage(&self, tenant: &str) -> bool {
+        self.outages.iter().any(|id| id.tenant == tenant)
     }
 
     /// Merges a snapshot with the known one. The later evaluation wins.
@@ -106,6 +112,8 @@ impl StateTable {
         }
         self.sequence += 1;
         (snapshot.sequence, snapshot.stored_at_ms) = (self.sequence, now_ms);
+        self.outages.remove(&snapshot.id);
+        self.outages.extend(snapshot.state.has_outage().then(|| snapshot.id.clone()));
         self.snapshots.insert(snapshot.id.clone(), Arc::new(snapshot));
         true
     }
@@ -132,6 +140,7 @@ impl StateTable {
         self.snapshots.retain(|id, of| {
             catalog.groups.contains_key(id) || now_ms - of.stored_at_ms < ORPHAN_RETENTION_MS
         });
+        self.outages.retain(|id| self.snapshots.contains_key(id));
         self.alert_bytes.retain(|id, _| self.snapshots.contains_key(id) || catalog.groups.contains_key(id));
     }
 }
