@@ -13,8 +13,8 @@ use crate::state::GroupState;
 
 const BATCH_RULES_MAX: usize = 64;
 /// The most that the rules of a batch may have taken in their previous evaluation. Slower ones run alone, which also shows
-/// their own duration.
-const BATCH_MS_MAX: i64 = 100;
+/// their own duration. With a lower limit, a busy node would divide its batches, and get busier.
+const BATCH_MS_MAX: i64 = 1000;
 
 /// Returns the selectors of a PromQL expression; `None` if it is in another language, or built in.
 pub(crate) fn selectors(expression: &str) -> Option<Vec<Vec<Matcher>>> {
@@ -125,8 +125,8 @@ mod tests {
     #[test]
     fn slow_or_failing_rule_runs_alone() {
         let rules = "{alert: A, expr: x}, {alert: B, expr: x}, {alert: C, expr: x}, {alert: D, expr: x}";
-        assert_eq!(sizes(rules, |state| state.elapsed_ms = 100), [4]);
-        assert_eq!(sizes(rules, |state| state.elapsed_ms = 101), [1, 1, 2]);
+        assert_eq!(sizes(rules, |state| state.elapsed_ms = 1000), [4]);
+        assert_eq!(sizes(rules, |state| state.elapsed_ms = 1001), [1, 1, 2]);
         assert_eq!(sizes(rules, |state| state.error = Some("no quorum".to_owned())), [1, 1, 2]);
         assert_eq!(sizes(&["{alert: A, expr: x}"; 70].join(","), |_| {}), [64, 6]);
     }

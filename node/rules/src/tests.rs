@@ -27,6 +27,8 @@ struct Storage {
     unavailable: BTreeSet<&'static str>,
     warning: Option<String>,
     is_read_only: bool,
+    rejected_metric: &'static str,
+    writes: usize,
     has_moved_rules: bool,
     has_too_many_alerts: bool,
 }
@@ -93,6 +95,11 @@ impl Backend for Arc<Mutex<Storage>> {
 
     async fn write(&self, samples: Vec<(Labels, i64, Sample)>) -> Result<(), QueryError> {
         fail_if(self.lock().is_read_only)?;
+        let rejected = self.lock().rejected_metric;
+        if samples.iter().any(|(labels, ..)| labels.get("__name__") == rejected) {
+            return Err(QueryError::bad("the name is too long"));
+        }
+        self.lock().writes += 1;
         for (labels, time_ms, sample) in samples {
             self.lock().series.entry(labels).or_default().insert(time_ms, float_of(&sample));
         }
@@ -188,6 +195,25 @@ impl World {
 }
 
 proptest! {
+    /// Each rule copies the input or the output of any rule. The model evaluates one after the other.
+    #[test]
+    fn batches_give_the_results_of_rules_in_order(
+        sources in prop::collection::vec(prop::option::of(0..8_usize), 8),
+        inputs in prop::collection::vec(any::<bool>(), 1..12),
+    ) {
+        let name = |source: &Option<usize>| source.map_or("input".to_owned(), |index| format!("r{index}"));
+        let rules = sources.iter().enumerate().map(|(index, of)| format!("{{record: r{index}, expr: {}}}", name(of)));
+        let mut world = World::new(&Vec::from_iter(rules).join(","));
+        let mut present = [false; 8];
+        for has_input in inputs {
+            world.step(has_input);
+            for (index, source) in sources.iter().enumerate() {
+                present[index] = source.map_or(has_input, |source| present[source]);
+                prop_assert_eq!(world.stored(&format!("r{index}"), "host") == "a", present[index]);
+            }
+        }
+    }
+
     /// The model counts consecutive minutes with and without input.
     #[test]
     fn failovers_change_neither_alerts_nor_series(
@@ -456,6 +482,21 @@ fn alerts_beyond_the_memory_of_a_rule_are_counted() {
     assert_eq!(world.step(false), Firing);
     assert!((1500..2100).contains(&world.first_rule().active().count()));
     assert_eq!(summaries(alert_storms("f", &world.group, &world.state)), [storm(3000, 2000)]);
+}
+
+#[test]
+fn rules_share_a_write_but_no_failure() {
+    let mut world =
+        World::new("{record: a, expr: input}, {record: b, expr: input}, {record: c, expr: other}");
+    world.step(true);
+    world.step(true);
+    assert_eq!(world.storage.lock().writes, 2 + 1);
+    world.storage.lock().rejected_metric = "a";
+    world.storage.lock().unavailable = ["other"].into();
+    world.step(true);
+    let failures = world.group.keyed_rules().map(|(key, _)| world.state.rules[&key].failure());
+    assert_eq!(Vec::from_iter(failures), [Some("the name is too long"), None, Some("no quorum")]);
+    assert_eq!(world.storage.lock().select("b", world.time_ms, 1).len(), 1);
 }
 
 #[test]

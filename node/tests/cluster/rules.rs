@@ -154,3 +154,30 @@ async fn otelctl_checks_loads_lists_and_deletes_rules() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_of_one_batch_get_their_own_results() {
+    let cluster = Cluster::start().await;
+    let front = cluster.front(1);
+    let expressions = ["sum(last_over_time(queue[1h]))", "vector(5)", "2 * last_over_time(queue[1h])"];
+    let rule = |(index, expr)| json!({ "record": format!("result:{index}"), "expr": expr });
+    let rules = Vec::from_iter(expressions.iter().enumerate().map(rule));
+    let file = json!({ "groups": [{ "name": "g", "interval": "1s", "rules": rules }] }).to_string();
+    let change = json!({ "tenant": "default", "load": { "g.yaml": file } });
+    until("the rules are loaded", async || match cluster.change("rules", change.clone()).await {
+        (200, _) => Ok(()),
+        (_, error) => Err(error.into()),
+    })
+    .await;
+    // The first evaluation runs each rule alone.
+    for value in [3.0, 7.0] {
+        front.store(&metrics("shop", "queue", false, [(now(), value)]), Way::Grpc).await;
+        for (index, expected) in [value, 5.0, 2.0 * value].into_iter().enumerate() {
+            until("the result is recorded", async || {
+                let found = front.prometheus_value(&format!("result:{index}")).await?;
+                if found == expected { Ok(()) } else { Err(format!("{found} instead of {expected}").into()) }
+            })
+            .await;
+        }
+    }
+}
