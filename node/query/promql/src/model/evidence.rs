@@ -225,14 +225,16 @@ impl Search<'_> {
     }
 
     /// Adds the exports that reached the store with another resource. The previous one with the resource of a newcomer can be
-    /// many intervals ago.
+    /// many intervals ago. Also finds its own earlier points in another version of its scope, even if their start times jitter.
     fn exports_of_other_gateways(&self, evidence: &mut Evidence) -> Result<(), QueryError> {
         if self.newcomers.iter().all(|newcomer| newcomer.process == newcomer.resource) {
             return Ok(());
         }
         let elsewhere = |series: &Series| {
             let resource = resource_hash(&series.resource);
-            self.of_process(&series.resource).iter().filter(move |newcomer| newcomer.resource != resource)
+            let stream = stream_hash(series);
+            let with_id = self.of_process(&series.resource).iter().filter(|of| of.process != of.resource);
+            with_id.filter(move |newcomer| newcomer.resource != resource || newcomer.stream == stream)
         };
         self.scan(&|series| elsewhere(series).next().is_some(), &mut |found| {
             let stream = stream_hash(found.series);

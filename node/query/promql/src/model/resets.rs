@@ -178,7 +178,7 @@ fn newcomer(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<N
     if point.count == 0.0 || age_seconds <= FIRST_EXPORT_SECONDS || is_relayed(lane.series) {
         return None;
     }
-    let is_late = match next_step(lane, point) {
+    let is_late = match next_step(lane, point).filter(|next| !next.changes_start()) {
         Some(next) => age_seconds > FIRST_EXPORT_INTERVALS * next.seconds(),
         None => !continues_previous(lane, point, birth_ms),
     };
@@ -187,13 +187,15 @@ fn newcomer(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<N
 
 /// Returns whether a point is like that of a short job, which exports its own events once, when it ends.
 fn is_only_point(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> bool {
-    next_step(lane, point).is_none() && !continues_previous(lane, point, birth_ms) && !is_relayed(lane.series)
+    next_step(lane, point).is_none_or(|next| next.claims_restart())
+        && !continues_previous(lane, point, birth_ms)
+        && !is_relayed(lane.series)
 }
 
-/// Returns the step to the next point of the writer of `point`, if that is within the margin.
+/// Returns the step to the point after `point`, if that is within the margin.
 fn next_step(lane: &SeriesSamples<'_>, point: Reading) -> Option<Step> {
     let next = steps(lane, point.row..lane.rows().end.min(point.row + 2)).next()?;
-    (!next.changes_start() && next.to.time_ms - point.time_ms < MARGIN_MS).then_some(next)
+    (next.to.time_ms - point.time_ms < MARGIN_MS).then_some(next)
 }
 
 /// Returns whether a counter restarted at the point before `point`.

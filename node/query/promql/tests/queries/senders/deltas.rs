@@ -154,7 +154,8 @@ proptest! {
 
     #[test]
     fn adjacent_ranges_count_the_only_point_of_each_job_once(
-        jobs in prop::collection::vec((1..400_i64, 1..440_i64, 1..1000_i64), 1..5),
+        jobs in prop::collection::vec((1..400_i64, 1..440_i64), 1..5),
+        amounts in prop::collection::btree_set(1..1000_i64, 4),
         (is_sdk, has_id, has_sibling) in any::<(bool, bool, bool)>(),
         range in prop::sample::select(&[60, 300, 900]),
         offset in 0..60_i64,
@@ -164,7 +165,9 @@ proptest! {
         world.resource.extend(has_id.then_some(("service.instance.id", "a")));
         let mut end = 60;
         let mut points = Vec::new();
-        for (pause, duration, amount) in &jobs {
+        // A total that does not decrease may be that of a relay, whose start time is doubted.
+        let amounts = Vec::from_iter(amounts.into_iter().rev().take(jobs.len()));
+        for ((pause, duration), amount) in jobs.iter().zip(&amounts) {
             let start_time_unix_nano = (START + end + pause) as u64 * 1_000_000_000;
             end += pause + duration;
             points.push(Point { start_time_unix_nano, ..World::point(end as f64, PointValue::Int(*amount)) });
@@ -180,7 +183,7 @@ proptest! {
         let query = format!("sum(increase(c_total{{status='ok'}}[{range}s]))");
         let ends = (offset..end + range).step_by(range as usize);
         let alone = Vec::from_iter(ends.filter_map(|seconds| instant(&world, &query, seconds)));
-        prop_assert_eq!(alone.iter().sum::<f64>(), jobs.iter().map(|job| job.2).sum::<i64>() as f64);
+        prop_assert_eq!(alone.iter().sum::<f64>(), amounts.iter().sum::<i64>() as f64);
         let Data::Matrix(matrix) = world.range(&query, offset, end + range - 1, range).unwrap().data else {
             panic!("{query} is not a matrix")
         };

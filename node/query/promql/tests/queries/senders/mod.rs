@@ -230,6 +230,12 @@ fn first_errors_count_once_behind_gateways() {
     check_truth(6_638_210_035_457_671_334).unwrap();
 }
 
+/// Each point of a process has another start time, and a gateway changes the version of its scope.
+#[test]
+fn a_jittering_start_time_makes_no_job() {
+    check_truth(4_971_959_144_189_999_619).unwrap();
+}
+
 /// The seed is fixed unless `PROPTEST_RNG_SEED` is set, as `.ci/run` does with a new one for every commit.
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
