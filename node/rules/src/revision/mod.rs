@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use oteld_query::promql::{Labels, MARGIN_MS, MatchOp, Matcher, MatrixSeries, Sample, Timeline};
+use oteld_query::traceql::ast::MetricsQuery;
+use oteld_query::traceql::metrics::{Intervals, MetricsRequest};
+use oteld_query::traceql::parse_metrics;
 use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::evaluate::{Backend, External, Query, Tick};
@@ -83,6 +86,8 @@ struct Backlog {
     changed_ms: Option<i64>,
     /// The previous revision had to leave out the steps before this query time.
     floor_ms: i64,
+    /// The query time at which all steps were last due, if the rule reads whole traces.
+    swept_ms: i64,
     has_failed: bool,
 }
 
@@ -139,6 +144,15 @@ impl<B: History> Reviser<B> {
             let (key, rule) = rules[0];
             let Some(floor_ms) = floor_ms(&rules, state).map(|time_ms| time_ms - offset_ms) else { continue };
             let backlog = self.backlogs.entry(key).or_default();
+            // A span can decide about a much earlier one of its trace, so its time does not tell which steps it changes.
+            if rule.language == Language::TraceQl && tick.query_ms - backlog.swept_ms >= REVISION_PAUSE_MS_MAX
+            {
+                backlog.swept_ms = tick.query_ms;
+                let expression = rule.expression.clone();
+                if self.backend.compute(move || reads_whole_traces(&expression)).await {
+                    backlog.from_ms = 0;
+                }
+            }
             let start_ms = backlog.start_ms(rule.language, floor_ms, tick.query_ms);
             // Results must outlive their rows, so a step leaves half of a short retention for the range of its query.
             let retained_ms = i64::midpoint(self.backend.expired_ms(rule, group), tick.query_ms);
@@ -157,7 +171,8 @@ impl<B: History> Reviser<B> {
                 Ok(found) => {
                     // The next revision adds the late episodes to the history, and announces those that did not fit.
                     let from_ms = found.late_from_ms.unwrap_or(tick.query_ms + 1);
-                    *backlog = Backlog { from_ms, floor_ms, ..Backlog::default() };
+                    *backlog =
+                        Backlog { from_ms, floor_ms, swept_ms: backlog.swept_ms, ..Backlog::default() };
                     revision.0.insert(key, found);
                 }
                 Err(error) if std::mem::replace(&mut backlog.has_failed, true) => {
@@ -168,6 +183,13 @@ impl<B: History> Reviser<B> {
         }
         revision
     }
+}
+
+fn reads_whole_traces(expression: &str) -> bool {
+    let Ok(MetricsQuery::Series { aggregations, .. }) = parse_metrics(expression, usize::MAX) else {
+        return false;
+    };
+    aggregations.into_iter().any(|of| MetricsRequest::new(of, Intervals::one(0..1)).needs_whole_traces())
 }
 
 /// Returns the rules in the units of their revision. Those that record one metric belong together, because its series do not

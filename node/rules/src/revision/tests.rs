@@ -70,7 +70,7 @@ impl Backend for Shared {
         if storage.failing_ms == Some(time_ms) {
             return Err(QueryError::bad("many-to-many"));
         }
-        let parity = ["errors", "others"].iter().position(|name| *name == text);
+        let parity = ["errors", "others"].iter().position(|name| text.contains(name));
         let sums = sums(&storage.events, (time_ms - START_MS) / MINUTE).into_iter();
         let sums = sums.filter(|(host, _)| Some(usize::from(host % 2)) == parity);
         let sample = |(host, sum): (u8, i64)| {
@@ -358,6 +358,19 @@ fn late_episode_fires_once_and_says_when_it_happened() {
     assert_eq!(world.late_annotations, [said.to_owned()].into());
     let recorded = (0..160).filter(|minute| !world.stored("ALERTS", "firing", *minute).is_empty());
     assert_eq!(Vec::from_iter(recorded), [10, 11]);
+}
+
+#[test]
+fn span_that_decides_about_an_earlier_step_fires_its_alert() {
+    for (spans, expected) in [("{} >> { name = \"errors\" }", true), ("{ name = \"errors\" }", false)] {
+        let mut world = World::new(0, &[]);
+        world.group.rules[1].language = Language::TraceQl;
+        world.group.rules[1].expression = format!("{spans} | count_over_time()");
+        let world = world.run(40);
+        // The change log names only the time of the later span.
+        world.storage.0.lock().events.push(error(10, 0));
+        assert_eq!(world.run(16).firing.contains_key(&0), expected);
+    }
 }
 
 #[test]
