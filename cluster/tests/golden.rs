@@ -171,7 +171,7 @@ fn announce(before: u64) -> Command {
     Command::AnnounceSizeExpiry { tenant: "shop".into(), bytes_max: 1 << 30, expiry }
 }
 
-fn deletion_commands() -> [Command; 7] {
+fn deletion_commands() -> [Command; 10] {
     const END: u64 = 1_790_000_000_000_000_000;
     let deletion = |signal, query: &str, end, keep_seconds| Deletion {
         tenant: "store".into(),
@@ -187,6 +187,11 @@ fn deletion_commands() -> [Command; 7] {
         created_unix_nano: 30,
         unsettled: None,
     };
+    let add_unsettled = |query| Command::AddTombstone {
+        deletion: deletion(Signal::Traces, query, END, None).into(),
+        created_unix_nano: 30,
+        unsettled: Some(vec![1..2, 5..END]),
+    };
     let lifted = Tombstone {
         id: 1,
         created_unix_nano: 20,
@@ -201,6 +206,9 @@ fn deletion_commands() -> [Command; 7] {
         Command::BeginLift { ids: [4].into(), unix_nano: 35 },
         Command::CompleteLift { ids: [4].into() },
         Command::RestoreLiftedTombstone { tombstone: lifted.into() },
+        add_unsettled("{ kind = client }"),
+        add_unsettled("{ kind = server }"),
+        Command::SettleDeletion { id: 8 },
     ]
 }
 
@@ -316,6 +324,11 @@ fn a_repeated_command_does_not_restore_a_revoked_token() {
     let [restored, ..] = restore_commands();
     state.apply(102, Command::RemoveToken { id: 7 }).unwrap();
     assert!(!state.apply(103, restored).unwrap().is_change());
+}
+
+#[test]
+fn sample_commands_settle_one_of_two_deletions() {
+    assert!(apply_all(commands()).unsettled.keys().eq(&[9]));
 }
 
 #[test]
