@@ -117,7 +117,12 @@ impl Filter {
             Origin::Sender if condition.names_results() => false,
             _ => {
                 let attributes = resource.attributes.iter().map(|(key, value)| (key, value_text(value)));
-                let verdict = condition.test(attributes).or_else(|| condition.test(labels.iter()));
+                let verdict = match condition.test(attributes) {
+                    // An exporter describes others in its points, which must not show what is excluded.
+                    Some(true) if !condition.is_positive => condition.test(labels.iter()).or(Some(true)),
+                    None => condition.test(labels.iter()),
+                    decided => decided,
+                };
                 verdict.unwrap_or(condition.permits_absence)
             }
         };
@@ -217,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn label_counts_only_if_the_resource_lacks_the_attribute() {
+    fn label_counts_if_it_is_excluded_or_the_resource_lacks_it() {
         let permits = |selector: &str, of_resource: Pairs<'_>, of_point: Pairs<'_>, scope: &str| {
             let (unit, description, metadata) = Default::default();
             let series = Series {
@@ -234,6 +239,8 @@ mod tests {
         assert!(permits(r#"{team="shop"}"#, &[("team", "shop")], &[("team", "bank")], ""));
         assert!(!permits(r#"{team="shop"}"#, &[("team", "bank")], &[("team", "shop")], ""));
         assert!(!permits(r#"{team!="bank"}"#, &[], &[("team", "bank")], ""));
+        assert!(!permits(r#"{team!="bank"}"#, &[("team", "monitoring")], &[("team", "bank")], ""));
+        assert!(permits(r#"{team!="bank"}"#, &[("team", "monitoring")], &[("team", "shop")], ""));
         assert!(permits(r#"{job="cart"}"#, &[("service.name", "cart")], &[], ""));
         assert!(!permits(r#"{team!="bank"}"#, &[], &[], STATISTICS_SCOPE));
     }
