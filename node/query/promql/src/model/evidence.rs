@@ -15,19 +15,20 @@ use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
-use super::MARGIN_NANOS;
 use super::instants::millis;
+use super::neighbours::Reading;
 use super::newcomers::{Newcomer, metric_hash, process_hash, resource_hash, stream_hash};
-use super::resets::is_from_sdk;
+use super::resets::{is_from_sdk, may_be_old_total};
 use super::runs::SIMULTANEOUS_MS;
+use super::{MARGIN_NANOS, is_cumulative_counter};
 use crate::Windows;
 use crate::translate::has_own_instance;
 
 /// The points of one export are at most this far apart.
 const EXPORT_NANOS: u64 = SIMULTANEOUS_MS as u64 * 1_000_000;
 
-/// A process creates its instruments within this time. Replicas whose exports happen to coincide rarely started so close.
-const STARTUP_NANOS: u64 = 30_000_000_000;
+/// The same for an export with slow callbacks. Points this far apart can refute a birth, but not prove one.
+const SLOW_EXPORT_NANOS: u64 = 1_000_000_000;
 
 /// The start times in two resources with one instance id are at most this far apart if both are of one process.
 const PROCESS_START_NANOS: u64 = 1_000_000_000;
@@ -65,7 +66,7 @@ impl Inquiry {
         let time = newcomer.time_unix_nano;
         match self.question {
             Question::PreviousExport => {
-                time.saturating_sub(LOOKBACK_NANOS)..time.saturating_add(EXPORT_NANOS)
+                time.saturating_sub(LOOKBACK_NANOS)..time.saturating_add(MARGIN_NANOS)
             }
             Question::EarlierPoints => {
                 time.saturating_sub(ABSENCE_NANOS_MAX).max(newcomer.start_unix_nano)..time
@@ -124,6 +125,9 @@ pub struct Evidence {
     /// The newcomers whose writer would have exported something without them, or whose previous export may have expired.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) accompanied: BTreeSet<Newcomer>,
+    /// The newcomers whose first export has another counter that may be an old total.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) doubted: BTreeSet<Newcomer>,
 }
 
 impl Evidence {
@@ -132,13 +136,43 @@ impl Evidence {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        (self.intervals_ms.len() + self.old.len() + self.own_starts.len() + self.accompanied.len())
-            * Newcomer::BYTES
+        let sets = [&self.old, &self.own_starts, &self.accompanied, &self.doubted];
+        (self.intervals_ms.len() + sets.into_iter().map(BTreeSet::len).sum::<usize>()) * Newcomer::BYTES
     }
 
     fn add_interval(&mut self, newcomer: Newcomer, interval_ms: i64) {
         let known_ms = self.intervals_ms.entry(newcomer).or_insert(interval_ms);
         *known_ms = interval_ms.min(*known_ms);
+    }
+
+    /// Adds what a series without a previous export says against the writer of `newcomer` having had nothing to export.
+    fn add_objection(&mut self, found: &SeriesSamples<'_>, newcomer: &Newcomer) {
+        let time = newcomer.time_unix_nano;
+        let export = time.saturating_sub(SLOW_EXPORT_NANOS)..time.saturating_add(SLOW_EXPORT_NANOS);
+        let Some(so_far) = found.within(&(time.saturating_sub(LOOKBACK_NANOS)..export.end)) else { return };
+        // Only the counters of an SDK wait for their first event.
+        if !is_cumulative_counter(found.series.metric.kind) || !is_from_sdk(found.series) {
+            self.accompanied.insert(*newcomer);
+            return;
+        }
+        if stream_hash(found.series) == newcomer.stream {
+            return;
+        }
+        let earlier = so_far.within(&(0..export.start));
+        let was_sent =
+            earlier.is_some_and(|points| points.start_times_unix_nano.contains(&newcomer.start_unix_nano));
+        let first = found.times_unix_nano.partition_point(|time| *time < export.start);
+        let end = found.times_unix_nano.partition_point(|time| *time < export.end);
+        let point = (first..end)
+            .min_by_key(|row| found.start_times_unix_nano[*row].abs_diff(newcomer.start_unix_nano))
+            .and_then(|row| Reading::of(found, row));
+        if was_sent || point.is_some_and(|point| point.count == 0.0) {
+            self.accompanied.insert(*newcomer);
+        } else if let Some(point) = point
+            && may_be_old_total(found, point, time.saturating_add(MARGIN_NANOS))
+        {
+            self.doubted.insert(*newcomer);
+        }
     }
 
     fn decides(&self, newcomer: &Newcomer) -> bool {
@@ -156,6 +190,7 @@ impl Merge for Evidence {
         self.old.append(&mut other.old);
         self.own_starts.append(&mut other.own_starts);
         self.accompanied.append(&mut other.accompanied);
+        self.doubted.append(&mut other.doubted);
     }
 }
 
@@ -211,9 +246,7 @@ impl Search<'_> {
             let mut newcomers = open.remove(&resource).unwrap_or_default();
             newcomers.retain(|newcomer| {
                 let Some(interval_ms) = export_interval_ms(found, newcomer) else {
-                    if stream_hash(found.series) != newcomer.stream || !is_from_sdk(found.series) {
-                        evidence.accompanied.insert(*newcomer);
-                    }
+                    evidence.add_objection(found, newcomer);
                     return true;
                 };
                 evidence.add_interval(*newcomer, interval_ms);
@@ -384,7 +417,8 @@ impl Instrument {
     }
 }
 
-/// Returns the time since the previous point of a series, if the series is in the first export of `newcomer`.
+/// Returns the time since the previous point of a series, if the series is in the first export of `newcomer`. Its start time
+/// may be any, because a process can create an instrument at any time.
 fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<i64> {
     cancellation_point();
     let time = newcomer.time_unix_nano;
@@ -395,11 +429,9 @@ fn export_interval_ms(found: &SeriesSamples<'_>, newcomer: &Newcomer) -> Option<
     let start = export.start_times_unix_nano[row];
     let previous = if has_id && found.series.metric.kind.is_delta() {
         Some(start).filter(|start| time.saturating_sub(*start) < MARGIN_NANOS)?
-    } else if has_id || start.abs_diff(newcomer.start_unix_nano) <= STARTUP_NANOS {
+    } else {
         last_time(found, start, time.saturating_sub(EXPORT_NANOS))
             .or_else(|| slow_export(found, start, time))?
-    } else {
-        return None;
     };
     Some(rounded_ms(export.times_unix_nano[row].saturating_sub(previous))).filter(|ms| *ms > 0)
 }

@@ -8,7 +8,7 @@ use super::instants::{known_start, millis};
 use crate::samples::is_marker;
 
 /// The number of points on each side of a point that show how its counter behaves.
-const NEIGHBOURS: usize = 3;
+pub(super) const NEIGHBOURS: usize = 3;
 
 /// The part of a cumulative point from which resets are inferred.
 #[derive(Clone, Copy, Debug)]

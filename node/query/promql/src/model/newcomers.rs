@@ -79,14 +79,16 @@ pub(super) fn stream_hash(series: &Series) -> u64 {
 pub(super) enum Birth {
     /// The export at this time, in Unix milliseconds, lacked it.
     After(i64),
-    /// The writer has no other series, and an SDK sends no empty exports.
+    /// The writer may have had no events before, and an SDK sends no empty exports.
     Unseen,
+    /// The same, but another counter of its first export may be an old total.
+    Doubted,
     /// It started within the margin, but its first points may be in another stream or shard.
     Elsewhere,
 }
 
 /// The time of the last export that lacked each newcomer, in Unix milliseconds. Its own time stands for `Birth::Unseen`,
-/// and its start time for `Birth::Elsewhere`.
+/// the millisecond after it for `Birth::Doubted`, and its start time for `Birth::Elsewhere`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Births(BTreeMap<Newcomer, i64>);
 
@@ -106,8 +108,10 @@ impl Births {
             Birth::Elsewhere
         } else if export_ms < millis(newcomer.time_unix_nano) {
             Birth::After(export_ms)
-        } else {
+        } else if export_ms == millis(newcomer.time_unix_nano) {
             Birth::Unseen
+        } else {
+            Birth::Doubted
         })
     }
 
@@ -138,12 +142,13 @@ impl BirthSearch {
     }
 
     pub fn advance(&mut self, replies: Vec<SamplesReply>) {
-        let Evidence { intervals_ms, old, own_starts, accompanied } =
+        let Evidence { intervals_ms, old, own_starts, accompanied, doubted } =
             Evidence::merge_all(replies.into_iter().map(|reply| reply.evidence).collect());
         let first = self.inquiry.take().filter(|asked| asked.question == Question::PreviousExport);
         for newcomer in first.iter().flat_map(|asked| asked.newcomers.difference(&accompanied)) {
             if !intervals_ms.contains_key(newcomer) {
-                self.births.0.insert(*newcomer, millis(newcomer.time_unix_nano));
+                let time_ms = millis(newcomer.time_unix_nano);
+                self.births.0.insert(*newcomer, time_ms + i64::from(doubted.contains(newcomer)));
             }
         }
         for (newcomer, interval_ms) in intervals_ms {

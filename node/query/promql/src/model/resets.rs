@@ -13,7 +13,7 @@ use oteld_env::cancellation_point;
 
 use super::doubts::Doubt;
 use super::instants::{known_start, millis};
-use super::neighbours::{Reading, Step, steps, steps_around};
+use super::neighbours::{NEIGHBOURS, Reading, Step, steps, steps_around};
 use super::newcomers::{Birth, Births, Newcomer};
 use super::{MARGIN_MS, is_monotonic};
 
@@ -129,7 +129,12 @@ impl Resets {
                         resets.doubts.push((after_ms, Doubt::OldTotal));
                     }
                     Some(Birth::After(after_ms)) => export_ms = Some(after_ms),
-                    Some(Birth::Unseen) => export_ms = silent_export_ms(lane, point),
+                    Some(birth @ (Birth::Unseen | Birth::Doubted)) => {
+                        export_ms = silent_export_ms(lane, point).filter(|_| matches!(birth, Birth::Unseen));
+                        if export_ms.is_none() && point.time_ms - birth_ms >= MARGIN_MS {
+                            resets.doubts.push((point.time_ms, Doubt::OldTotal));
+                        }
+                    }
                     Some(Birth::Elsewhere) => is_continued = true,
                     None => resets.newcomers.push(newcomer),
                 }
@@ -214,6 +219,16 @@ fn is_old_total(lane: &SeriesSamples<'_>, point: Reading, export_ms: i64) -> boo
         None => origin.first_value_max().max(origin.single_point_rate_max() * seconds),
     };
     point.count > believed && later.iter().all(Step::rises)
+}
+
+/// Returns whether `point` is too large for a burst, unless the points of its writer before `end_unix_nano` show that it
+/// stands still or keeps that pace. `found` may have several writers.
+pub(super) fn may_be_old_total(found: &SeriesSamples<'_>, point: Reading, end_unix_nano: u64) -> bool {
+    let rows = point.row..found.times_unix_nano.partition_point(|time| *time < end_unix_nano);
+    let of_writer = rows.filter(|row| found.start_times_unix_nano[*row] == point.start_unix_nano);
+    let increases = steps(found, of_writer).take(NEIGHBOURS).map(|step| step.to.count - step.from.count);
+    point.count > BURST_MAX
+        && increases.reduce(f64::max).is_none_or(|most| most > 0.0 && point.count > FIRST_VALUE_FACTOR * most)
 }
 
 /// Returns when the writer of a newcomer last had nothing to export. Nothing proves that it was connected then, so the result is

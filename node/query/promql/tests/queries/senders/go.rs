@@ -107,15 +107,17 @@ fn an_old_total_is_no_increase() {
     add_payments(&mut connected, "failed", exports(STARTED, 10..=30, |_| 500));
     add_goroutines(&mut connected, 10..=30);
 
-    // One replica is cut off for a while.
+    // One replica is cut off for a while. Its first export, which looks like first errors, precedes the queries.
     let mut outage = service();
-    let with_gap = |value| [0..=5, 20..=30].map(|minutes| exports(STARTED, minutes, |_| value)).concat();
-    add_payments(&mut outage, "failed", with_gap(500));
-    add_payments(&mut outage, "ok", [with_gap(7), exports(STARTED - 620.0, 0..=30, |_| 7)].concat());
+    let with_gap = |first: i64, value: i64| {
+        [first..=5, 20..=30].map(|minutes| exports(STARTED, minutes, |_| value)).concat()
+    };
+    add_payments(&mut outage, "failed", with_gap(-10, 500));
+    add_payments(&mut outage, "ok", [with_gap(-10, 7), exports(STARTED - 620.0, -10..=30, |_| 7)].concat());
 
     // A callback omits the series for a while.
     let mut absent = service();
-    add_payments(&mut absent, "failed", with_gap(500));
+    add_payments(&mut absent, "failed", with_gap(0, 500));
     add_goroutines(&mut absent, 0..=30);
 
     // A Collector begins to rename an attribute value.
@@ -176,7 +178,7 @@ fn the_first_errors_count_if_the_process_has_no_other_metric() {
             "{:?} for {expected}",
             increase.value
         );
-        assert!(!increase.warns);
+        assert_eq!(increase.warns, expected < first as f64);
     }
 
     let mut returning = service();
@@ -186,6 +188,67 @@ fn the_first_errors_count_if_the_process_has_no_other_metric() {
         [0..=5, 20..=30].map(|minutes| exports(STARTED, minutes, |_| 500)).concat(),
     );
     assert_eq!(returning.query(FAILURES, 1380.0), "{} 0");
+}
+
+/// Checks the 500 and 30 errors that are first exported in the tenth minute and in `second_minute`.
+fn assert_both_count(mut world: World, start: f64, second_minute: i64) {
+    add_payments(&mut world, "failed", exports(start, 10..=24, |_| 500));
+    add_payments(&mut world, "refused", exports(start, second_minute..=24, |_| 30));
+    let query = "sum(increase(payments_total[20m]))";
+    assert_eq!(world.query(query, 1500.0), "{} 530");
+    assert_eq!(world.query_range(query, 780, 1500, 720), "{} 530@780 530@1500");
+    assert_eq!(world.query(FAILURES, 600.0), "{} 500");
+    assert!(!ask(&world, query, 1500.0).warns);
+}
+
+#[test]
+fn the_first_errors_of_two_series_in_one_export_count() {
+    assert_both_count(service(), STARTED, 10);
+}
+
+#[test]
+fn a_later_series_does_not_remove_the_first_errors() {
+    assert_both_count(service(), STARTED, 12);
+
+    let mut with_gauge = service();
+    add_goroutines(&mut with_gauge, 12..=24);
+    assert_both_count(with_gauge, STARTED, 12);
+}
+
+#[test]
+fn the_first_errors_of_an_instrument_created_later_count() {
+    let mut world = service();
+    world.add("ok", "", COUNTER, &[], exports(STARTED, 0..=24, |minute| 18_000 + 100 * minute));
+    assert_both_count(world, STARTED + 600.0, 10);
+}
+
+#[test]
+fn a_total_that_appears_with_an_old_one_only_warns() {
+    // The store begins to receive the points of a running process that has only counters.
+    for (last_minute, delay_nanos) in [(10, 0), (30, 0), (30, 300_000_000)] {
+        let mut world = service();
+        let mut ok = exports(STARTED - 600.0, 10..=last_minute, |minute| 18_000 + 100 * minute);
+        ok.iter_mut().for_each(|point| point.time_unix_nano += delay_nanos);
+        world.add("ok", "", COUNTER, &[], ok);
+        add_payments(&mut world, "failed", exports(STARTED, 10..=last_minute, |_| 500));
+        let Answer { value, warns } = ask(&world, FAILURES, 720.0);
+        assert_eq!((value.unwrap_or(0.0), warns), (0.0, true), "{last_minute} {delay_nanos}");
+    }
+}
+
+#[test]
+fn counters_that_waited_for_no_event_show_an_old_total() {
+    let mut with_zero = service();
+    add_payments(&mut with_zero, "ok", exports(STARTED, 10..=30, |_| 0));
+
+    // A Collector begins to rename the only metric.
+    let mut renamed = service();
+    renamed.add("charges", "", COUNTER, &[], exports(STARTED, 0..=9, |_| 500));
+
+    for mut world in [with_zero, renamed] {
+        add_payments(&mut world, "failed", exports(STARTED, 10..=30, |_| 500));
+        assert_eq!(most_failures(&world), "{} 0");
+    }
 }
 
 #[test]
@@ -259,6 +322,37 @@ proptest! {
         let least = if is_old { (total(13) - total(10)) as f64 } else { 0.99 * truth };
         prop_assert!(value.is_some_and(|value| (least..=2.0 * truth).contains(&value)), "{value:?} for {truth}");
         prop_assert_eq!(warns, is_old);
+    }
+
+    #[test]
+    fn first_errors_count_whenever_their_instruments_and_series_appear(
+        errors in prop::collection::vec((0..3_usize, 0..2_usize, 10..14_i64, 1..5000_i64), 1..6),
+        created_minutes in prop::array::uniform2(0..100_i32),
+        steady in prop::option::of(prop::sample::select(vec![COUNTER, GAUGE])),
+        has_id in any::<bool>(),
+    ) {
+        const METRICS: [&str; 2] = ["payments", "refunds"];
+        let mut world = service();
+        for (replica, start) in [STARTED, STARTED + 0.7, STARTED + 17.0].into_iter().enumerate() {
+            world.resource = service().resource;
+            world.resource.extend(has_id.then_some(("service.instance.id", HOSTS[replica])));
+            if let Some(kind) = steady {
+                let points = exports(start, 0..=25, |minute| 18_000 + 100 * minute);
+                world.add("steady", "", kind, &[("queue", HOSTS[replica])], points);
+            }
+            for (&(sender, metric, first, count), status) in errors.iter().zip(HOSTS) {
+                if sender == replica {
+                    let points = exports(start + 60.0 * f64::from(created_minutes[metric]), first..=25, |_| count);
+                    world.add(METRICS[metric], "", COUNTER, &[("status", status)], points);
+                }
+            }
+        }
+        for (metric, name) in METRICS.into_iter().enumerate() {
+            let truth: i64 = errors.iter().filter(|error| error.1 == metric).map(|error| error.3).sum();
+            let Answer { value, warns } = ask(&world, &format!("sum(increase({name}_total[20m]))"), 1500.0);
+            prop_assert!((value.unwrap_or(0.0) - truth as f64).abs() < 1e-6, "{value:?} for {truth}");
+            prop_assert!(!warns);
+        }
     }
 
     #[test]
