@@ -16,6 +16,24 @@ pub(super) fn level(line: &str) -> Option<&'static str> {
     of_priority(line).or_else(|| of_words(line)).or_else(|| of_second_line(line))
 }
 
+/// Returns whether `text` is only what a logger, syslog or a container tool puts before a JSON or logfmt record. After a
+/// word of a message or a request, such fields are data.
+pub(super) fn is_prefix(text: &str) -> bool {
+    if text.len() >= HEADER_BYTES_MAX || text.contains(['\n', '{']) {
+        return false;
+    }
+    // Compose's label, and syslog's host and tag, can be any words.
+    let labelled = text.split_once(" |").filter(|(label, _)| !label.trim().contains(' '));
+    let text = labelled.map_or(text, |(_, rest)| rest);
+    let has_syslog_date = text.get(..3).is_some_and(is_calendar);
+    let tagged = text.split_once(": ").filter(|(head, _)| has_syslog_date || head.ends_with(']'));
+    let parts = tagged.map_or([text, ""], |(head, rest)| [head.rsplitn(3, ' ').nth(2).unwrap_or(""), rest]);
+    parts.into_iter().flat_map(Words::new).all(|word| match word.kind() {
+        Kind::Numeric | Kind::Name => !word.text.starts_with('/') || word.is_source_file(),
+        Kind::Capitals | Kind::Plain { .. } => matches!(word.text, "UTC" | "GMT" | "stdout" | "stderr" | "F"),
+    })
+}
+
 /// Reads syslog's `<PRI>` (RFC 5424, section 6.2.1).
 fn of_priority(line: &str) -> Option<&'static str> {
     let rest = line.strip_prefix('<')?;
@@ -94,8 +112,8 @@ enum Kind {
     Numeric,
     /// Capitals only, such as a zone or a component.
     Capitals,
-    /// Letters only, as in a sentence.
-    Plain { is_lower_case: bool },
+    /// Letters only, as in a sentence. The first word of a sentence, unlike a thread, has just one capital, at its start.
+    Plain { can_be_thread: bool },
     /// A name with punctuation, or anything in brackets.
     #[default]
     Name,
@@ -141,8 +159,8 @@ impl Header {
             _ if word.is_enclosed() => true,
             _ if word.is_bracketed => is_upper_case,
             // A thread or a host can precede the level, as in `12:00:00,120 main ERROR`, but so can the start of a sentence.
-            Kind::Plain { is_lower_case } if word.before == b' ' => {
-                let follows_thread = is_lower_case && self.has_clock && self.plain_words == 1;
+            Kind::Plain { can_be_thread } if word.before == b' ' => {
+                let follows_thread = can_be_thread && self.has_clock && self.plain_words == 1;
                 let is_field = self.has_fraction || self.starts_with_month || !word.precedes_lower_case();
                 is_upper_case && follows_thread && is_field
             }
@@ -179,7 +197,9 @@ impl Header {
         let follows_plain = matches!(self.previous, Kind::Plain { .. }) && word.before == b' ';
         let is_message = match kind {
             _ if word.is_bracketed => false,
-            _ if word.text.starts_with('/') || is_http_method(word.text) => true,
+            // The path of a request follows its method.
+            _ if word.text.starts_with('/') => self.previous == Kind::Capitals || !word.is_source_file(),
+            _ if is_http_method(word.text) => true,
             // In syslog, the program or a sequence number follows the host.
             _ if follows_plain && self.has_clock && self.plain_words == 1 && word.can_be_tag() => false,
             Kind::Plain { .. } if follows_plain => true,
@@ -200,7 +220,7 @@ impl Header {
     }
 }
 
-fn is_capitals(word: &str) -> bool {
+pub(super) fn is_capitals(word: &str) -> bool {
     word.bytes().all(|byte| byte.is_ascii_uppercase())
 }
 
@@ -241,9 +261,18 @@ impl Word<'_> {
             Kind::Name
         } else if is_capitals(self.text) {
             Kind::Capitals
+        } else if matches!(self.text, "MainProcess" | "MainThread") {
+            Kind::Name
         } else {
-            Kind::Plain { is_lower_case: bytes[0].is_ascii_lowercase() }
+            let can_be_thread =
+                bytes[0].is_ascii_lowercase() || bytes[1..].iter().any(u8::is_ascii_uppercase);
+            Kind::Plain { can_be_thread }
         }
+    }
+
+    /// Returns whether a path is Python's `pathname`, or has a line number.
+    fn is_source_file(&self) -> bool {
+        self.text.rsplit('.').next() == Some("py") || matches!(self.rest.as_bytes(), [b':', b'0'..=b'9', ..])
     }
 
     fn is_column(&self) -> bool {

@@ -17,7 +17,7 @@ use super::pipeline::json_scanner::{self, Scanner};
 use super::pipeline::logfmt;
 use super::view::{LEVEL, Labels};
 
-/// Names of labels and line fields that hold a log level, in order of precedence.
+/// Names of labels and line fields that hold a log level. Among labels, this is the order of precedence.
 pub(super) const FIELDS: [&str; 13] = [
     "level",
     "LEVEL",
@@ -34,8 +34,8 @@ pub(super) const FIELDS: [&str; 13] = [
     "severity_text",
 ];
 
-/// Further names of the level in a JSON line, which mean something else as labels. They rank after [`FIELDS`].
-const JSON_FIELDS: [&str; 9] = [
+/// Further names of the level in a JSON line, which mean something else as labels.
+const JSON_FIELDS: [&str; 10] = [
     "levelname",
     "level_name",
     "levelName",
@@ -45,7 +45,13 @@ const JSON_FIELDS: [&str; 9] = [
     "@l",
     "@level",
     "LevelDisplayName",
+    "error_severity",
 ];
+
+/// The level fields that are as often data, such as an alert's severity or a setting. Any other level field outranks them.
+/// Of equal fields, the first counts, because loggers write their own before the data.
+const AMBIGUOUS_FIELDS: [&str; 7] =
+    ["severity", "SEVERITY", "Severity", "log_level", "loglevel", "logLevel", "LogLevel"];
 
 /// The objects of a JSON line in which loggers and shippers put the level. Any other object is data, such as the
 /// parameters of a request.
@@ -67,6 +73,9 @@ const JSON_PARENTS: [&str; 12] = [
 /// The fields in which a JSON line wraps a line of text.
 const JSON_MESSAGES: [&str; 6] = ["message", "msg", "log", "Message", "MESSAGE", "textPayload"];
 
+/// A record is found within at most this many prefixes and JSON messages, which bounds the recursion.
+const WRAPPERS_MAX: usize = 3;
+
 /// The level reported when none can be detected.
 const UNKNOWN: &str = "unknown";
 
@@ -75,7 +84,7 @@ const LINE_LEVELS: [&str; 8] = [UNKNOWN, "trace", "debug", "info", "warn", "erro
 
 /// Detects the level of lines without a severity number when a segment is written, so that Grafana's volume by level
 /// does not read the lines. Increment the version with any change to the detection rules or to the parsers they use.
-pub const LEVEL_CLASSIFIER: RecordClassifier = RecordClassifier { version: 5, classify };
+pub const LEVEL_CLASSIFIER: RecordClassifier = RecordClassifier { version: 6, classify };
 
 fn classify(line: LogLine<'_>) -> u8 {
     if of_severity_number(line.severity_number).is_some() {
@@ -120,12 +129,20 @@ pub fn level_matcher(name: &str) -> Matcher {
 
 /// Returns the level that a line states: `trace`, `debug`, `info`, `warn`, `error`, `critical` or `fatal`.
 pub fn stated_level(line: &str) -> Option<&'static str> {
+    of_wrapped(line, 0)
+}
+
+/// Same as [`stated_level`] for the text within a number of `wrappers`.
+fn of_wrapped(line: &str, wrappers: usize) -> Option<&'static str> {
+    if wrappers > WRAPPERS_MAX {
+        return None;
+    }
     let mut scanner = Scanner::new(line);
     let mut found = JsonLevel::default();
     if scanner.enter(b'{') && (found.search(&mut scanner, 0).is_some() || found.has_members) {
-        return found.level();
+        return found.level().or_else(|| of_wrapped(&json_scanner::text(found.message?), wrappers + 1));
     }
-    of_text(line)
+    of_text(line, wrappers)
 }
 
 /// Detects the level of a record that has neither a severity number nor a level label.
@@ -203,22 +220,45 @@ pub fn of_stated(word: &str) -> Option<&'static str> {
 }
 
 /// Reads the level of a line that is not JSON.
-fn of_text(line: &str) -> Option<&'static str> {
+fn of_text(line: &str, wrappers: usize) -> Option<&'static str> {
     let starts_with_pair = line.bytes().take_while(|byte| *byte != b' ').any(|byte| byte == b'=');
     if starts_with_pair {
         of_logfmt(line).or_else(|| header::level(line))
     } else {
-        header::level(line).or_else(|| of_logfmt(line))
+        header::level(line).or_else(|| of_prefixed(line, wrappers))
     }
 }
 
+/// Reads the level of a JSON or logfmt record that follows a prefix, such as a timestamp.
+fn of_prefixed(line: &str, wrappers: usize) -> Option<&'static str> {
+    let (before, after) = line.split_at(memchr::memchr2(b'=', b'"', line.as_bytes())?);
+    let (prefix, level) = if after.starts_with('=') {
+        let prefix = before.trim_end_matches(|character: char| !character.is_ascii_whitespace());
+        (prefix, of_logfmt(&line[prefix.len()..])?)
+    } else {
+        // Any other quote starts data, such as the request and the user agent in an access log.
+        let prefix = before.trim_ascii_end().strip_suffix('{')?;
+        (prefix, of_wrapped(&line[prefix.len()..], wrappers + 1)?)
+    };
+    header::is_prefix(prefix).then_some(level)
+}
+
+/// Reads the pairs before the first word of free text. Parts of an unquoted time, such as `12:00:00 UTC`, are no such words.
 fn of_logfmt(line: &str) -> Option<&'static str> {
-    // A quote before the first pair starts data, such as the request and the user agent in an access log.
-    let first = memchr::memchr2(b'=', b'"', line.as_bytes())?;
-    if line.as_bytes()[first] == b'"' {
-        return None;
+    let mut ambiguous = None;
+    for (key, value) in logfmt::pairs(line) {
+        match value {
+            None if key.starts_with(char::is_alphabetic) && !header::is_capitals(key) => break,
+            Some(value) if !value.is_empty() && FIELDS.contains(&key) => {
+                if !AMBIGUOUS_FIELDS.contains(&key) {
+                    return of_field(&value);
+                }
+                ambiguous = ambiguous.or_else(|| of_field(&value));
+            }
+            _ => {}
+        }
     }
-    of_field(&logfmt::find(line, &FIELDS)?)
+    ambiguous
 }
 
 /// Reads the value of a level field. Go's slog names the levels between its four by an offset, as in `ERROR+2`.
@@ -240,14 +280,15 @@ fn of_json_value(value: &str) -> Option<&'static str> {
 #[derive(Default)]
 struct JsonLevel<'a> {
     has_members: bool,
-    /// The level field with the least depth, and then the least index in [`FIELDS`].
+    /// The level field with the least rank.
     best: Option<LevelField>,
     /// The journal's `PRIORITY`, and a `level` that is a number.
     priority: Option<u8>,
     number: Option<u8>,
     /// The source of the first of [`JSON_MESSAGES`].
     message: Option<&'a str>,
-    has_msg: bool,
+    /// Whether the line has the `msg` of pino and Bunyan, or their `time` after the number.
+    is_pino: bool,
     /// Whether the line has the message of GELF, whose `level` is a severity of syslog.
     is_gelf: bool,
     /// Whether the line has the time of MongoDB, whose `s` starts with the level's letter.
@@ -256,8 +297,15 @@ struct JsonLevel<'a> {
 }
 
 struct LevelField {
-    rank: (usize, usize),
+    /// The depth, and whether the name is among [`AMBIGUOUS_FIELDS`].
+    rank: (usize, bool),
     level: &'static str,
+}
+
+impl LevelField {
+    fn is_certain(&self) -> bool {
+        self.rank == (0, false)
+    }
 }
 
 impl<'a> JsonLevel<'a> {
@@ -271,12 +319,12 @@ impl<'a> JsonLevel<'a> {
                 continue;
             }
             let value = scanner.lenient_value().ok()?;
-            if let Some(index) = FIELDS.iter().chain(&JSON_FIELDS).position(|field| *field == key)
-                && self.best.as_ref().is_none_or(|best| (depth, index) < best.rank)
+            if FIELDS.iter().chain(&JSON_FIELDS).any(|field| *field == key)
+                && let rank = (depth, AMBIGUOUS_FIELDS.contains(&&*key))
+                && self.best.as_ref().is_none_or(|best| rank < best.rank)
                 && let Some(level) = of_json_value(value)
             {
-                self.best = Some(LevelField { rank: (depth, index), level });
-                if (depth, index) == (0, 0) {
+                if self.best.insert(LevelField { rank, level }).is_certain() {
                     return None;
                 }
             } else if depth == 0 {
@@ -287,10 +335,12 @@ impl<'a> JsonLevel<'a> {
     }
 
     fn add_other(&mut self, key: &str, value: &'a str) {
-        self.has_msg |= key == "msg";
+        self.is_pino |= key == "msg" || self.number.is_some() && key == "time";
         match key {
             "PRIORITY" => self.priority = value.trim_matches('"').parse().ok(),
             "level" => self.number = value.parse().ok(),
+            // Serilog's compact format omits the level of information.
+            "@m" | "@mt" => self.letter = Some(b'I'),
             "short_message" => self.is_gelf = true,
             "t" => self.is_mongodb = value.starts_with(r#"{"$date""#),
             "s" if self.is_mongodb => self.letter = value.as_bytes().get(1).copied(),
@@ -302,15 +352,13 @@ impl<'a> JsonLevel<'a> {
     fn level(&self) -> Option<&'static str> {
         let coded = match self.number {
             Some(severity) if self.is_gelf => of_syslog_severity(severity),
-            // The numbers of pino and Bunyan, which call the message `msg`.
-            Some(number @ 10..=60) if self.has_msg && number.is_multiple_of(10) => {
+            Some(number @ 10..=60) if self.is_pino && number.is_multiple_of(10) => {
                 of_severity_number(number / 10 * 4)
             }
             _ => self.letter.and_then(header::of_letter),
         };
-        let named = self.best.as_ref().map(|best| best.level);
-        let wrapped = || header::level(&json_scanner::text(self.message?));
-        named.or(coded).or_else(|| of_syslog_severity(self.priority?)).or_else(wrapped)
+        let named = self.best.as_ref().filter(|best| best.is_certain() || coded.is_none());
+        named.map(|best| best.level).or(coded).or_else(|| of_syslog_severity(self.priority?))
     }
 }
 
@@ -369,7 +417,11 @@ mod tests {
             (r#"{"level":"DEBUG-4"}"#, "debug"),
             ("severity=info level=error lvl=debug", "error"),
             ("level=Crit msg=info", "critical"),
-            ("{main} an error level=info", "info"),
+            ("lvl=info msg=received severity=critical", "info"),
+            ("severity=info msg=starting log_level=error", "info"),
+            ("ts=2026-12-18 12:00:00 UTC user= level=warn", "warn"),
+            ("{main} INFO an error", "info"),
+            ("{main} an error level=info", UNKNOWN),
             (r#"{"msg":"no error","severity":"DEBUG"}"#, "debug"),
             (r#"{"message":"recovered from error","log":{"level":"info"}}"#, "info"),
             (r#"{"user":{"level":"debug"},"severity":"warn"}"#, "warn"),
@@ -389,7 +441,44 @@ mod tests {
             (r#"{"level":4,"message":"reached"}"#, UNKNOWN),
             (r#"{"text":"slow","record":{"level":{"icon":"!","name":"WARNING","no":30}}}"#, "warn"),
             (r#"{"Level":2,"LevelDisplayName":"Error"}"#, "error"),
+            (r#"{"levelname":"INFO","message":"alert received","severity":"critical"}"#, "info"),
+            (r#"{"levelname":"INFO","message":"changed","level":"debug"}"#, "info"),
+            (r#"{"level":30,"time":1,"msg":"alert received","severity":"critical"}"#, "info"),
+            (r#"{"level":30,"msg":"forwarded","meta":{"level":"error"}}"#, "info"),
+            (r#"{"level":20,"msg":"saved","levelname":"INFO"}"#, "info"),
+            (r#"{"@level":"info","@message":"finding","severity":"critical"}"#, "info"),
+            (r#"{"@mt":"Found {Severity}","Severity":"Critical"}"#, "info"),
+            (r#"{"@mt":"Slow","@l":"Warning","Severity":"Critical"}"#, "warn"),
+            (r#"{"severity":"critical","event":"alert received","level":"info"}"#, "info"),
+            (r#"{"LogLevel":"Information","severity":"critical"}"#, "info"),
+            (r#"{"level":50,"time":1,"pid":1,"hostname":"a","code":"E1"}"#, "error"),
+            (r#"{"time":1,"player":"ann","level":50}"#, UNKNOWN),
+            (r#"{"error_severity":"ERROR","message":"relation x"}"#, "error"),
         ]);
+    }
+
+    #[test]
+    fn records_keep_their_levels_after_prefixes_and_in_wrappers() {
+        for prefix in [
+            "",
+            "2026-12-18T12:00:00.123456789Z ",
+            "2026-12-18T12:00:00.123456789Z stdout F ",
+            "2026/12/18 12:00:00 main.go:7: ",
+            "[pod/shop-1/cart] 2026-12-18T12:00:00Z ",
+            "Dec 18 12:00:00 web shop[12]: ",
+            "Dec  8 12:00:00 web shop: ",
+            "2026-12-18T12:00:00+00:00 web 3f4a[12]: ",
+            "2026-12-18T12:00:00+00:00 app[web.1]: ",
+            "shop-1  | ",
+            "\x1b[36mshop  |\x1b[0m 2026-12-18T12:00:00Z ",
+        ] {
+            for fields in [r#"{"level":"error","msg":"boom"}"#, r#"at="a b" level=error msg=boom"#] {
+                let line = format!("{prefix}{fields}");
+                let docker = serde_json::json!({ "log": format!("{line}\n"), "stream": "stdout" });
+                assert_levels(&[(&line, "error"), (&docker.to_string(), "error")]);
+            }
+        }
+        assert_levels(&[(&(r#"{"msg":"#.repeat(100_000) + &"}".repeat(100_000)), UNKNOWN)]);
     }
 
     /// Each `#` is replaced by messages with the words of other levels.
@@ -411,6 +500,11 @@ mod tests {
         ("12:00:00.120 [error reporter] DEBUG shop.Cart - #", "debug"),
         ("2026-12-18 12:00:00,120 - cart - WARNING - #", "warn"),
         ("2026-12-18 12:00:00,120 main ERROR #", "error"),
+        ("2026-12-18 12:00:00,120 MainProcess ERROR #", "error"),
+        ("2026-12-18 12:00:00,120 MainProcess MainThread root WARNING #", "warn"),
+        ("2026-12-18 12:00:00,120 CartService WARNING #", "warn"),
+        ("2026-12-18 12:00:00,120 /app/shop/cart.py:12 ERROR #", "error"),
+        ("2026-12-18 12:00:00,120 /app/shop/cart.py WARNING #", "warn"),
         ("2026-12-18T12:00:00.120Z\tinfo\tcart/main.go:7\t#", "info"),
         ("2026-12-18 12:00:00, Info    Setup  #", "info"),
         ("2026-12-18 12:00:00.1200|Trace|Shop.Cart|#", "trace"),
@@ -468,6 +562,16 @@ mod tests {
             "Dec 18 12:00:00 web sshd[7]: user # logged in",
             "2026-12-18 12:00:00 account # was locked",
             "GET /#?level=# 200",
+            "2026-12-18 12:00:00 10.0.0.1 GET /logs level=# 443 - 10.0.0.2 Mozilla/5.0 - 200 0 0 15",
+            "2026-12-18 12:00:00 10.0.0.1 PROPFIND /cart.py # 443",
+            "2026-12-18 12:00:00.120 UTC [7] LOG:  statement: UPDATE alerts SET severity=# WHERE id=4",
+            "2026-12-18 12:00:00.120 UTC [7] user=ann,db=shop LOG:  statement: UPDATE alerts SET level=#",
+            "2026-12-18 12:00:00,120 Received # from the peer",
+            "2026/12/18 12:00:00 Starting with log_level=# port=80",
+            "2026/12/18 12:00:00 Starting level=#",
+            "user=ann searched for level=#",
+            r##"2026/12/18 12:00:00 request body: {"level":"#"}"##,
+            r##"Dec 18 12:00:00 web shop[12]: request body: {"level":"#"}"##,
             "2026-12-18 12:00:00 10.0.0.1 GET /search q=# 443 - # 200",
             r##"10.0.0.1 - # [18/Dec/2026:12:00:00 +0000] "GET /#.png HTTP/1.1" 200 5 "-" "a level=# [#]""##,
             r##"method=GET agent="a level=# [#]" status=200"##,

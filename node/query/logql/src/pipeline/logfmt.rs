@@ -45,20 +45,14 @@ pub(in super::super) fn extract(
     }
 }
 
-/// Returns the first non-empty value of the earliest of `names` that has one.
-pub(in super::super) fn find<'a>(line: &'a str, mut names: &[&str]) -> Option<Cow<'a, str>> {
-    let mut rest = line.trim_start();
-    let mut best = None;
-    while !rest.is_empty() && !names.is_empty() {
-        if let Ok((key, value)) = pair(&mut rest)
-            && !value.is_empty()
-            && let Some(index) = names.iter().position(|name| *name == key)
-        {
-            (best, names) = (Some(value), &names[..index]);
-        }
+/// Returns the pairs of a line, up to the first malformed one. A word without `=` has no value.
+pub(in super::super) fn pairs(mut rest: &str) -> impl Iterator<Item = (&str, Option<Cow<'_, str>>)> {
+    std::iter::from_fn(move || {
         rest = rest.trim_start();
-    }
-    best
+        let len = rest.len();
+        let (key, value) = pair(&mut rest).ok()?;
+        Some((key, (len - rest.len() > key.len()).then_some(value)))
+    })
 }
 
 /// Consumes one `key=value` pair from `rest`. Consumes at least one character, even on error.
@@ -141,8 +135,8 @@ mod tests {
             (r#"k="é \/ \u12" x=1"#, r"é / \u12"),
             (r#"k="" k="later" x=1"#, "later"),
         ] {
-            assert_eq!(find(line, &["k"]).as_deref(), Some(value), "{line}");
-            assert_eq!(find(line, &["x"]).as_deref(), Some("1"), "{line}");
+            let found = Vec::from_iter(pairs(line));
+            assert!(found.ends_with(&[("k", Some(value.into())), ("x", Some("1".into()))]), "{found:?}");
         }
     }
 }
