@@ -40,7 +40,7 @@ pub(super) enum Form {
 pub(super) struct Layout {
     /// Whether the position is that of a header in any file. Other positions count only if they are usual in the file.
     pub(super) is_header: bool,
-    form: Form,
+    pub(super) form: Form,
     /// The number of words before the timestamp. Indentation counts as one.
     words: usize,
     /// The punctuation before the timestamp.

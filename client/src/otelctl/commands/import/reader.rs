@@ -21,7 +21,7 @@ use super::margin::Margin;
 use super::options::{Format, Parsing};
 use super::records::{Joiner, Record};
 use super::report::{Items, Problem};
-use super::survey::Survey;
+use super::survey::{Survey, select_time_field};
 use super::text::{TextBatch, TextState};
 use super::timestamps::TimestampParser;
 use super::{otlp, source};
@@ -84,6 +84,8 @@ struct Opened {
     is_pipe: bool,
     /// Whether a last line without a newline may be incomplete.
     may_grow: bool,
+    /// Tells the operator that several fields could have the time.
+    note: Option<String>,
 }
 
 impl Opened {
@@ -98,7 +100,13 @@ impl Opened {
         let is_pipe = modified.is_none();
         let timestamps = TimestampParser::new(options.clone(), modified.unwrap_or(now), now);
         let feed = if is_pipe { Feed::of_pipe(lines) } else { Feed::File(lines) };
-        Ok(Opened { entries: Entries::new(feed, path, &timestamps)?, timestamps, is_pipe, may_grow })
+        Ok(Opened {
+            entries: Entries::new(feed, path, &timestamps)?,
+            timestamps,
+            is_pipe,
+            may_grow,
+            note: None,
+        })
     }
 
     /// Returns the initial state of a text file; `None` for an OTLP file or an empty one.
@@ -115,6 +123,7 @@ impl Opened {
             _ => {}
         }
         self.timestamps.margin = Margin::of(&Vec::from_iter(head.iter().filter_map(|entry| entry.text())));
+        self.note = select_time_field(head, &mut self.timestamps);
         let survey = Survey::new(head, &self.timestamps);
         if options.date_order.is_none() {
             let reopen = || Opened::new(path, &options, &ProgressBar::hidden());
@@ -188,7 +197,7 @@ impl Reader {
 
     /// Returns what the operator should know about the reading of the whole file.
     pub(super) fn notes(&self) -> Vec<String> {
-        self.input.entries.notes()
+        self.input.entries.notes().into_iter().chain(self.input.note.clone()).collect()
     }
 
     /// Returns false if the file has changed before `position`.

@@ -12,7 +12,7 @@ use super::error::LineError;
 use super::layout::{Layout, is_indented};
 use super::options::TIME_FORMAT_EXAMPLE;
 use super::text::TextState;
-use super::timestamps::{Timestamp, TimestampParser};
+use super::timestamps::{Timestamp, TimestampParser, field_names};
 use crate::output::text::abbreviated;
 
 /// An error shows this much of a line.
@@ -20,6 +20,9 @@ const SHOWN_CHARS_MAX: usize = 160;
 
 /// A suffix belongs to the file's format if its lines outnumber those without any by more than this factor.
 const SUFFIX_MAJORITY: usize = 2;
+
+/// A field can be the file's time field if it occurs this often, relative to the most frequent one. Some lines are damaged.
+const FIELD_PERCENT_MIN: usize = 90;
 
 /// The default layout of Spark and Hadoop's tools, whose date starts with a year of two digits.
 static SPARK_HEADER: LazyLock<Regex> = LazyLock::new(|| {
@@ -43,6 +46,28 @@ fn timestamp(entry: &Entry, timestamps: &TimestampParser) -> Option<Timestamp> {
         Some(time) => timestamps.in_cell(time),
         None => timestamps.find(timestamps.margin.strip(&entry.text()?).text),
     }
+}
+
+/// Selects the time field of a file from its first entries, so that a data field of some lines cannot outrank it. Returns a
+/// note for the operator if another field is as frequent.
+pub(super) fn select_time_field(head: &[&Entry], timestamps: &mut TimestampParser) -> Option<String> {
+    let texts = head.iter().filter(|entry| entry.time.is_none() && written(entry).is_none());
+    let texts = texts.filter_map(|entry| entry.text());
+    let lines = Vec::from_iter(texts.map(|text| timestamps.time_fields(timestamps.margin.strip(&text).text)));
+    let names = Vec::from_iter(field_names(timestamps.options.time_field.as_deref()));
+    let counts = Vec::from_iter(
+        (0..names.len()).map(|field| lines.iter().filter(|line| line.contains(&field)).count()),
+    );
+    let count_max = *counts.iter().max()?;
+    let is_frequent = |field: &usize| 100 * counts[*field] >= FIELD_PERCENT_MIN * count_max;
+    let usual = lines.iter().flatten().copied().find(is_frequent)?;
+    timestamps.usual_field = Some(usual);
+    let beside_usual = lines.iter().filter(|line| line.contains(&usual)).flatten().copied();
+    let rival = beside_usual.filter(is_frequent).find(|field| *field != usual)?;
+    Some(format!(
+        "the time is taken from the field {:?}, but {:?} has timestamps too; --time-field selects the field",
+        names[usual], names[rival]
+    ))
 }
 
 /// Removes the suffixes that are too rare to belong to the file's format.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use oteld_client::import::ImportRequest;
+use oteld_query::logql::stated_level;
 use oteld_types::Signal;
 use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,8 @@ use crate::output::text::abbreviated;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_RECORDS: usize = 1024;
 
-/// A timestamp with an unusual layout is not the time of its line if it is this much earlier than the previous one.
+/// A timestamp with an unusual layout is not the time of its line if it is this much earlier than the previous one, unless
+/// the line is evidently a record.
 const DISORDER_NANOS_MAX: u64 = 300_000_000_000;
 
 /// An error shows this much of a cell.
@@ -87,7 +89,7 @@ impl LineTime {
             ),
             LineTime::Doubtful => Some(
                 "the timestamp has another format than the file's and does not follow the previous one, whose time the \
-                 line gets; check --time-zone",
+                 line gets; import each format as a file of its own, or check --time-zone",
             ),
             _ => None,
         }
@@ -161,7 +163,7 @@ impl TextState {
         let own_layout = if writer.is_some() { self.last_layout } else { self.usual_layout };
         let time = self
             .time_with_unusual_suffix(&timestamp, own_layout.filter(|_| !is_new_writer), timestamps)
-            .unwrap_or_else(|| self.time_of_timestamp(&timestamp, is_new_writer, timestamps));
+            .unwrap_or_else(|| self.time_of_timestamp(line.text, &timestamp, is_new_writer, timestamps));
         if matches!(time, LineTime::Own(..)) {
             self.last_writer = writer;
         }
@@ -189,6 +191,7 @@ impl TextState {
 
     fn time_of_timestamp(
         &self,
+        line: &str,
         timestamp: &Timestamp,
         is_new_writer: bool,
         timestamps: &TimestampParser,
@@ -205,6 +208,10 @@ impl TextState {
         }
         match resolved {
             Ok(moment) if is_expected || is_first || moment.unix_nano + DISORDER_NANOS_MAX >= previous => {
+                LineTime::Own(moment, layout)
+            }
+            // Concatenated logs go back in time at the start of each.
+            Ok(moment) if timestamp.is_of_logger() || stated_level(line).is_some() => {
                 LineTime::Own(moment, layout)
             }
             Err(cause) if is_expected => LineTime::Failed(cause),

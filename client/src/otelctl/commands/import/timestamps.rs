@@ -3,6 +3,7 @@
 //! A record's identity includes its time, so recognizing a line differently duplicates it in a repeated import.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use chrono::format::{Parsed, StrftimeItems, parse, parse_and_remainder};
@@ -45,6 +46,10 @@ const FIELDS: [&str; 20] = [
     "createdAt",
 ];
 
+/// The indexes in [`FIELDS`] of names that are equally good. The first in a line counts, because loggers write their time
+/// before the data.
+const EQUAL_FIELDS: Range<usize> = 1..7;
+
 /// The formats of the dates in [`TIMESTAMP`]. The last two are those of klog, after its severity letter, and of logcat.
 const DATES: [&str; 11] = [
     "%Y-%m-%d",
@@ -61,6 +66,7 @@ const DATES: [&str; 11] = [
 ];
 /// The format of access logs, whose timestamp follows the client and the user.
 const ACCESS_LOG_DATE: &str = "%d/%b/%Y";
+const SYSLOG_DATE: &str = "%B %d";
 
 /// The words for AM and PM in other languages: Chinese, Japanese, Korean, German, Czech, Greek, Turkish and Arabic.
 const MORNINGS: [&str; 9] = ["上午", "午前", "오전", "vorm.", "dop.", "π.μ.", "πμ", "ÖÖ", "ص"];
@@ -134,6 +140,12 @@ impl Timestamp {
         Timestamp { layout, value, date: None, suffix: None, rest: String::new() }
     }
 
+    /// Returns whether the date has the notation of access logs or of syslog, which messages seldom use.
+    pub(super) fn is_of_logger(&self) -> bool {
+        let Form::Date(index, _) = self.layout.form else { return false };
+        matches!(DATES.get(index).copied(), Some(ACCESS_LOG_DATE | SYSLOG_DATE))
+    }
+
     /// Adds the reading in which `text` is not part of the timestamp.
     fn with_suffix(self, text: &str, layout: Layout, parsed: Parsed) -> Self {
         let value = Value::Fields(Box::new(parsed), None);
@@ -157,6 +169,8 @@ pub(super) struct TimestampParser {
     pub(super) latest_date: NaiveDate,
     /// Callers strip it from the lines that they pass.
     pub(super) margin: Margin,
+    /// The index in [`field_names`] of the file's time field, which outranks the other fields of a line.
+    pub(super) usual_field: Option<usize>,
 }
 
 impl TimestampParser {
@@ -167,6 +181,7 @@ impl TimestampParser {
             modified_unix_nano,
             latest_date: latest.date_naive(),
             margin: Margin::default(),
+            usual_field: None,
         }
     }
 
@@ -175,9 +190,7 @@ impl TimestampParser {
         let line = &*COLOUR.replace_all(line, "");
         let members = if line.starts_with('{') { json_members(line) } else { Vec::new() };
         if !members.is_empty() {
-            let value =
-                |name: &str| members.iter().rfind(|(key, _)| key == name).map(|(_, value)| json_text(value));
-            return self.in_fields(value, true);
+            return self.in_fields(&members, true).next().map(|(_, found)| found);
         }
         let in_text = self.in_text(line);
         let is_header = in_text.as_ref().is_some_and(|found| found.layout.is_header);
@@ -187,25 +200,43 @@ impl TimestampParser {
             // Indented lines continue a message, as in a stack trace.
             in_text.filter(|_| self.options.time_format.is_some())
         } else {
-            let pairs = logfmt_pairs(line);
-            let value =
-                |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| Cow::from(*value));
-            self.in_fields(value, is_logfmt(line)).or(in_text)
+            let Some((_, field)) = self.in_fields(&logfmt_pairs(line), is_logfmt(line)).next() else {
+                return in_text;
+            };
+            // The pairs that follow a timestamp are data, unless the operator has described the time.
+            let is_described = self.options.time_field.is_some() || self.options.time_format.is_some();
+            let before_pairs = line.split_once('=').filter(|_| !is_described);
+            before_pairs.and_then(|(text, _)| self.in_text(text)).or(Some(field))
         }
     }
 
-    /// Returns the first timestamp field whose value starts with a timestamp.
-    fn in_fields<'a>(
+    /// Returns the indexes in [`field_names`] of the fields of a JSON or logfmt line that have timestamps, the best first.
+    pub(super) fn time_fields(&self, line: &str) -> Vec<usize> {
+        let line = &*COLOUR.replace_all(line, "");
+        let fields = if is_logfmt(line) { logfmt_pairs(line) } else { json_members(line) };
+        self.in_fields(&fields, true).map(|(index, _)| index).collect()
+    }
+
+    /// Returns the timestamps of the time fields, the best first, each with its index in [`field_names`].
+    fn in_fields(
         &self,
-        value_of: impl Fn(&str) -> Option<Cow<'a, str>>,
+        fields: &[(Cow<'_, str>, &str)],
         is_header: bool,
-    ) -> Option<Timestamp> {
-        field_names(self.options.time_field.as_deref()).enumerate().find_map(|(index, name)| {
-            let value = value_of(name)?;
+    ) -> impl Iterator<Item = (usize, Timestamp)> {
+        let index_of =
+            |key: &str| field_names(self.options.time_field.as_deref()).position(|name| name == key);
+        let mut named =
+            Vec::from_iter(fields.iter().filter_map(|(key, value)| Some((index_of(key)?, *value))));
+        named.sort_by_key(|&(index, _)| {
+            let rank = if EQUAL_FIELDS.contains(&index) { EQUAL_FIELDS.start } else { index };
+            (Some(index) != self.usual_field, rank)
+        });
+        named.into_iter().filter_map(move |(index, value)| {
+            let value = json_text(value);
             // MongoDB wraps the time in an object.
             let found =
                 self.in_value(value.trim_start_matches(r#"{"$date":"#).trim_start_matches([' ', '"']))?;
-            Some(Timestamp { layout: Layout::of(Form::Field(index), is_header), ..found })
+            Some((index, Timestamp { layout: Layout::of(Form::Field(index), is_header), ..found }))
         })
     }
 
@@ -297,13 +328,13 @@ fn is_logfmt(line: &str) -> bool {
 }
 
 /// Returns each key that is not within quotes, with the rest of the line.
-fn logfmt_pairs(line: &str) -> Vec<(&str, &str)> {
+fn logfmt_pairs(line: &str) -> Vec<(Cow<'_, str>, &str)> {
     let mut is_quoted = false;
     let mut pairs = Vec::new();
     for (at, found) in line.match_indices(['=', '"']) {
         is_quoted ^= found == "\"" && !line[..at].ends_with('\\');
         if found == "=" && !is_quoted {
-            pairs.extend(line[..at].rsplit([' ', '=']).next().map(|key| (key, &line[at + 1..])));
+            pairs.extend(line[..at].rsplit([' ', '=']).next().map(|key| (Cow::from(key), &line[at + 1..])));
         }
     }
     pairs
@@ -541,6 +572,9 @@ mod tests {
             " INFO 2023-11-04 23:13:20.25 ready",
             r#"{"t":{"$date":"2023-11-04T22:13:20.25Z"}}"#,
             r#"{"time":12,"ts":1699136000.25}"#,
+            r#"{"ts":1699136000.25,"time":"2020-01-01T00:00:00Z"}"#,
+            r#"{"time":1699136000250,"time":"2020-01-01T00:00:00Z"}"#,
+            "main 2023-11-04 23:13:20.25 scheduled time=2020-01-01T00:00:00Z",
             r#"{"ms":NaN,"time":"2023\/11\/04 23:13:20.25",}"#,
             "2023-11-04\u{a0}23:13:20.25 ready",
             "November 4, 2023 at 11:13:20.25\u{202f}PM ready",

@@ -274,6 +274,46 @@ fn other_layouts_count_only_if_they_follow_the_previous_time() {
 }
 
 #[test]
+fn concatenated_logs_of_different_formats_keep_their_times() {
+    let formats = [
+        "2024-05-01 1#:00:00,000 INFO app",
+        r#"10.0.0.1 - - [01/May/2024:1#:00:00 +0000] "GET / HTTP/1.1" 200 1"#,
+        "May  1 1#:00:00 web cron[7]: started",
+        r#"{"level":"info","time":"2024-05-01T1#:00:00Z"}"#,
+        "ts=2024-05-01T1#:00:00Z level=info",
+    ];
+    let options = Parsing { year: Some(2024), ..Parsing::default() };
+    for first in formats {
+        for second in formats {
+            let lines = [(0, first), (3, first), (4, first), (1, second), (2, second)]
+                .map(|(hour, line): (u64, _)| (hour * 3600 * SECOND, line.replace('#', &hour.to_string())));
+            let expected = Vec::from_iter(lines.iter().map(|(time, line)| (*time, line.as_str())));
+            assert_eq!(assert_records(&options, &expected), "[]");
+        }
+    }
+}
+
+#[test]
+fn data_fields_do_not_outrank_the_time_field_of_a_file() {
+    for (plain, with_data) in [
+        (r#"{"ts":171455760#}"#, r#"{"ts":171455760#,"time":"DATA"}"#),
+        (r#"{"time":171455760#000}"#, r#"{"time":171455760#000,"timestamp":"DATA"}"#),
+        (r#"{"timestamp":171455760#}"#, r#"{"time":"DATA","timestamp":171455760#}"#),
+        (r#"{"date":171455760#}"#, r#"{"date":171455760#,"@timestamp":"DATA"}"#),
+        ("ts=171455760# msg=a", "ts=171455760# msg=a time=DATA"),
+        ("main 2024-05-01 10:00:0# a", "main 2024-05-01 10:00:0# a time=DATA"),
+    ] {
+        for data in ["2024-05-01T12:00:00Z", "2024-05-01T08:00:00Z"] {
+            for lines in [[plain, with_data, plain], [with_data, with_data, plain]] {
+                let line = |at: usize| lines[at].replace('#', &at.to_string()).replace("DATA", data);
+                let expected = [(0, &*line(0)), (SECOND, &*line(1)), (2 * SECOND, &*line(2))];
+                assert_eq!(assert_records(&Parsing::default(), &expected), "[]");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_prefix_of_varying_length_starts_records() {
     let expected = [
         (0, "main 2024-05-01 10:00:00 a"),

@@ -70,6 +70,14 @@ fn the_best_named_column_is_the_time_and_a_rival_is_reported() {
 }
 
 #[test]
+fn a_time_field_as_frequent_as_the_selected_one_is_reported() {
+    let both = "{\"ts\":1714557600,\"time\":\"2020-01-01T00:00:00Z\"}\n";
+    assert_eq!(records(&import(both))[0].0, START);
+    assert!(notes(both).contains("field \"ts\", but \"time\" has timestamps too"));
+    assert_eq!(notes(&format!("{both}{{\"ts\":1714557601}}\n")), "");
+}
+
+#[test]
 fn zones_in_columns_and_their_names_apply() {
     for (header, row) in [
         ("Date,Time,TimeZone", "2024-05-01,03:00:00,PDT"),
