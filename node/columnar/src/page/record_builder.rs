@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::chunk_table::RowWriter;
 use super::record_chunk::RecordChunk;
 use super::records::Records;
 use crate::attributes::{AttributeCell, AttributeInterner};
-use crate::column::canonical::{put_bytes, put_scalar};
+use crate::column::canonical::put_value;
 use crate::column::{Cell, FormatError, Scalar, ValueHeap, values};
 use crate::model::{AnyValue, LogRecord, RequestId, Signal, Stream};
 
@@ -93,6 +95,8 @@ pub struct LinkCells {
 pub struct RecordBuilder {
     chunk: RecordChunk,
     attributes: AttributeInterner,
+    /// The hash of the key and type of each attribute column, as far as [`RecordBuilder::hash_log`] has needed them.
+    key_hashes: Vec<u64>,
     /// Whether a string did not fit in the heap.
     has_overflowed: bool,
 }
@@ -104,7 +108,12 @@ impl RecordBuilder {
     /// If `signal` is metrics.
     pub fn new(signal: Signal, text_bytes: usize) -> Self {
         let chunk = RecordChunk::empty(signal, ValueHeap::with_capacity(text_bytes));
-        RecordBuilder { chunk, attributes: AttributeInterner::default(), has_overflowed: false }
+        RecordBuilder {
+            chunk,
+            attributes: AttributeInterner::default(),
+            key_hashes: Vec::new(),
+            has_overflowed: false,
+        }
     }
 
     /// Returns the number of rows so far.
@@ -191,23 +200,42 @@ impl RecordBuilder {
         }
     }
 
-    /// Appends the canonical bytes of all fields of a log record that its sender chose. Record ids are hashes of them, so
-    /// they must never change.
-    pub fn put_log(&self, out: &mut Vec<u8>, record: &LogCells) {
-        out.extend(record.time_unix_nano.to_le_bytes());
-        out.extend(record.observed_time_unix_nano.to_le_bytes());
-        out.push(record.severity_number);
-        out.extend(record.dropped_attributes_count.to_le_bytes());
-        out.extend(record.flags.to_le_bytes());
-        out.extend(record.trace_id);
-        out.extend(record.span_id);
-        put_bytes(out, self.text(record.severity_text).as_bytes());
-        put_bytes(out, self.text(record.event_name).as_bytes());
-        put_scalar(out, self.value(record.body));
-        for attribute in &record.attributes {
-            let (key, value) = self.attribute(*attribute);
-            put_bytes(out, key.as_bytes());
-            put_scalar(out, self.value(value));
+    /// Hashes all fields of a log record that its sender chose. Record ids derive from the result, so it must never change.
+    pub fn hash_log(&mut self, record: &LogCells, seed: u64) -> u64 {
+        let new_keys = &self.attributes.columns()[self.key_hashes.len()..];
+        self.key_hashes
+            .extend(new_keys.iter().map(|of| xxh3_64_with_seed(of.key.as_bytes(), of.code.into())));
+
+        let numbers = [
+            record.time_unix_nano,
+            record.observed_time_unix_nano,
+            u64::from(record.dropped_attributes_count) << 32 | u64::from(record.flags),
+            u64::from(record.severity_number) << 8 | u64::from(record.body.code),
+            u64::from_le_bytes(record.span_id),
+        ];
+        let mut hash = xxh3_64_with_seed(numbers.map(u64::to_le_bytes).as_flattened(), seed);
+        hash = xxh3_64_with_seed(&record.trace_id, hash);
+        for value in [record.severity_text.into(), record.event_name.into(), record.body] {
+            hash = self.hash_value(value, hash);
+        }
+        record.attributes.iter().fold(hash, |hash, attribute| {
+            self.hash_value(self.attribute(*attribute).1, hash ^ self.key_hashes[attribute.column as usize])
+        })
+    }
+
+    /// Hashes a value in place, without its type. Copying a record into one buffer would take longer than hashing it.
+    #[inline]
+    fn hash_value(&self, value: ValueCell, seed: u64) -> u64 {
+        match self.value(value) {
+            Scalar::Text(text) => xxh3_64_with_seed(text.as_bytes(), seed),
+            Scalar::Bool(bit) => xxh3_64_with_seed(&[bit.into()], seed),
+            Scalar::Int(number) => xxh3_64_with_seed(&number.to_le_bytes(), seed),
+            Scalar::Double(number) => xxh3_64_with_seed(&number.to_le_bytes(), seed),
+            Scalar::Other(other) => {
+                let mut bytes = Vec::new();
+                put_value(&mut bytes, other);
+                xxh3_64_with_seed(&bytes, seed)
+            }
         }
     }
 

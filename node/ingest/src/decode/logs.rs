@@ -26,7 +26,6 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
     let mut columns = decoder.columns(Signal::Logs, reader.remaining().len())?;
     let mut record = LogCells::default();
     let mut fingerprints = Vec::new();
-    let mut fields = Vec::new();
     let mut block = 0;
     let mut ordinal = 0;
     while let Some(key) = reader.key()? {
@@ -44,11 +43,9 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                 if decoder.isolate(decoded, item, ITEM)? == Some(true) {
                     decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
                     let builder = &mut columns.builder;
-                    fields.clear();
-                    builder.put_log(&mut fields, &record);
                     let mut fingerprint = Fingerprint {
                         block,
-                        hash: xxh3_64_with_seed(&fields, stream.id.0 as u64),
+                        hash: builder.hash_log(&record, stream.id.0 as u64),
                         times_unix_nano: [record.time_unix_nano, record.observed_time_unix_nano],
                         has_uid: false,
                     };

@@ -308,7 +308,7 @@ fn ids_are_pinned() {
     assert_eq!(
         ids,
         [
-            "bfdd3fcbf198b3f2636f6e74656e7402",
+            "d8e2ae2e06071fb2636f6e74656e7402",
             "07a222ea8f95a9f5636f6e74656e7402",
             "5119adcfa07dacb8636f6e74656e7402"
         ]
