@@ -6,7 +6,7 @@
 use thiserror::Error;
 
 /// Deepest nesting of messages, as in every protobuf implementation.
-const DEPTH_MAX: u32 = 100;
+const DEPTH_MAX: usize = 100;
 
 /// A protobuf decoding error, with its byte offset.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -59,7 +59,8 @@ pub(super) struct Reader<'a> {
     message: &'a [u8],
     position: usize,
     end: usize,
-    depth_left: u32,
+    /// A whole word, because copying a reader would stall on a narrower field that has just been written.
+    depth_left: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -285,7 +286,7 @@ impl<'a> Reader<'a> {
         self.skip_nested(key, self.depth_left)
     }
 
-    fn skip_nested(&mut self, key: Key, depth_left: u32) -> Result<(), WireError> {
+    fn skip_nested(&mut self, key: Key, depth_left: usize) -> Result<(), WireError> {
         if depth_left == 0 {
             return self.error(WireErrorKind::Depth);
         }
