@@ -16,10 +16,10 @@ const BATCH_RULES_MAX: usize = 64;
 /// their own duration. With a lower limit, a busy node would divide its batches, and get busier.
 const BATCH_MS_MAX: i64 = 1000;
 
-/// Returns the selectors of a PromQL expression; `None` if it is in another language, or built in.
-pub(crate) fn selectors(expression: &str) -> Option<Vec<Vec<Matcher>>> {
+/// Plans an expression for the time 0; `None` if it is not PromQL.
+pub(crate) fn plan(expression: &str) -> Option<Plan> {
     let limits = Limits { query_length_max: usize::MAX, ..Limits::default() };
-    Plan::instant(expression, 0, LOOKBACK_MS, &limits).ok().map(|plan| plan.selectors())
+    Plan::instant(expression, 0, LOOKBACK_MS, &limits).ok()
 }
 
 /// Returns the name that all series of a selector have.
@@ -74,7 +74,7 @@ impl Dependencies {
 /// Returns the index after the last rule whose output `rules[index]` may read.
 fn earliest_companion(rules: &[Rule], index: usize) -> Option<usize> {
     let rule = &rules[index];
-    let selectors = selectors(&rule.expression).filter(|_| rule.language == Language::PromQl)?;
+    let selectors = plan(&rule.expression).filter(|_| rule.language == Language::PromQl)?.selectors();
     let has_queries = rule.labels.values().chain(rule.annotations.values()).any(|text| calls_query(text));
     let metrics: Option<Vec<_>> = selectors.iter().map(|of| metric_of(of).map(normalize_name)).collect();
     let Some(metrics) = metrics.filter(|_| !has_queries) else { return Some(index) };

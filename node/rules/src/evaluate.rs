@@ -324,7 +324,9 @@ impl<B: Backend> Evaluator<B> {
         let Expansion { alerts, omitted } = current?;
         state.track_storm(omitted, tick.time_ms);
         state.advance(rule, alerts, tick.time_ms);
-        Resolutions { backend: &self.backend, rule, tick }.review(state).await;
+        Resolutions(Expander { backend: &self.backend, external: &self.external, rule, tick })
+            .review(state)
+            .await;
         Ok(series::of_alerts(state))
     }
 

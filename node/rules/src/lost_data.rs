@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_query::analysis::statistics::series::is_statistics_name;
-use oteld_query::promql::{Labels, format_matchers, quoted};
+use oteld_query::promql::{LOOKBACK_MS, Labels, format_matchers, quoted};
 use oteld_query::senders::{SendersRequest, Signal, UNNAMED_SENDER};
 use oteld_query::{QueryError, QueryErrorKind};
 
-use crate::batches::{metric_of, selectors};
+use crate::batches::{metric_of, plan};
 use crate::evaluate::{Backend, Query, Tick, float_of};
-use crate::group::{Language, Rule};
+use crate::expand::Expander;
+use crate::group::Language;
 use crate::health::Check;
 use crate::state::RuleState;
 
@@ -20,8 +21,8 @@ use crate::state::RuleState;
 const EXPORT_MS: i64 = 15_000;
 /// A series has stopped if its last sample is older than this. SDKs export once a minute.
 const OVERDUE_MS: i64 = 60_000 + EXPORT_MS;
-/// The search for the last sample covers an alert that ends with the lookback, or with a range of up to ten minutes.
-const SEARCH_MS: i64 = 11 * 60_000;
+/// The search for the last sample reaches this much further back than the rule, whose evaluation may be late.
+const SLACK_MS: i64 = 6 * 60_000;
 /// An alert keeps firing for up to this long after its last sample, while its whole service is silent.
 const HOLD_MS_MAX: i64 = 3_600_000;
 /// Each selector costs a query.
@@ -41,35 +42,49 @@ struct SilentSenders {
     instances: BTreeSet<String>,
 }
 
-/// Examines the alerts of one rule that an evaluation has just resolved.
-pub(crate) struct Resolutions<'a, B> {
-    pub backend: &'a B,
-    pub rule: &'a Rule,
-    pub tick: Tick<'a>,
+/// What the data shows about some resolved alerts.
+#[derive(Default)]
+struct Examination {
+    stopped: BTreeMap<Labels, StoppedSeries>,
+    silent: SilentSenders,
+    /// The alerts that held at their last sample, which is too recent to tell whether another will follow, with its time.
+    /// A rate fades as soon as one sample is missing.
+    fading: BTreeMap<Labels, i64>,
 }
+
+/// The series of clients that a rule reads.
+#[derive(Default)]
+struct Inputs {
+    selectors: BTreeSet<String>,
+    /// At least the time for which a sample can affect the rule.
+    reach_ms: i64,
+}
+
+/// Examines the alerts of one rule that an evaluation has just resolved.
+pub(crate) struct Resolutions<'a, B>(pub Expander<'a, B>);
 
 impl<B: Backend> Resolutions<'_, B> {
     /// Marks those whose sender has stopped, and lets them fire on if their whole service has.
     pub(crate) async fn review(&self, state: &mut RuleState) {
-        let Tick { time_ms, query_ms, .. } = self.tick;
+        let Expander { rule, tick, .. } = self.0;
+        let Tick { time_ms, query_ms, .. } = tick;
         // The rows of a late alert are old by nature.
         let resolved = Vec::from_iter(
             (state.alerts.iter_mut())
                 .filter(|(_, alert)| alert.resolved_at_ms == Some(time_ms) && alert.late_ms.is_none()),
         );
-        if resolved.is_empty() || self.rule.language != Language::PromQl || Check::of(self.rule).is_some() {
+        if resolved.is_empty() || rule.language != Language::PromQl || Check::of(rule).is_some() {
             return;
         }
-        let known = resolved.iter().filter_map(|(_, alert)| alert.last_sample_ms);
-        let since_ms = known.fold(query_ms - SEARCH_MS, i64::min) - 1000;
+        let known_ms = resolved.iter().filter_map(|(_, alert)| alert.last_sample_ms).min();
         let labels = Vec::from_iter(resolved.iter().map(|(labels, _)| *labels));
-        let (stopped, silent) = match self.examine(&labels, since_ms).await {
+        let Examination { stopped, silent, fading } = match self.examine(&labels, known_ms).await {
             Ok(found) => found,
             // The next evaluation tries again.
             Err(error) if error.kind == QueryErrorKind::Unavailable => {
                 for (_, alert) in resolved {
                     let absent_ms = time_ms - alert.absent_since_ms.unwrap_or(time_ms);
-                    alert.resolved_at_ms.take_if(|_| absent_ms - self.rule.keep_firing_for_ms < HOLD_MS_MAX);
+                    alert.resolved_at_ms.take_if(|_| absent_ms - rule.keep_firing_for_ms < HOLD_MS_MAX);
                 }
                 return;
             }
@@ -86,31 +101,54 @@ impl<B: Backend> Resolutions<'_, B> {
             let is_held = |series: &StoppedSeries| {
                 silent.services.contains(&series.service) && query_ms - series.last_sample_ms < HOLD_MS_MAX
             };
+            let awaits_sample = fading
+                .get(labels)
+                .is_some_and(|last_ms| Some(last_ms + tick.offset_ms()) < alert.absent_since_ms);
             let series = stopped.get(labels).filter(has_stopped);
             alert.set_last_sample(series.map(|series| series.last_sample_ms));
-            if series.is_some_and(is_held) {
+            if awaits_sample || series.is_some_and(is_held) {
                 alert.resolved_at_ms = None;
             }
         }
     }
 
-    /// Returns the `alerts` with a series that has stopped after `since_ms`, and the senders that have stopped with them.
-    async fn examine(
-        &self,
-        alerts: &[&Labels],
-        since_ms: i64,
-    ) -> Result<(BTreeMap<Labels, StoppedSeries>, SilentSenders), QueryError> {
-        let mut stopped = BTreeMap::new();
-        for selector in self.inputs().await {
-            stopped.extend(self.stopped_series(&selector, alerts, since_ms).await?);
+    /// `known_ms` is the earliest last sample that previous examinations of the `alerts` have found.
+    async fn examine(&self, alerts: &[&Labels], known_ms: Option<i64>) -> Result<Examination, QueryError> {
+        let query_ms = self.0.tick.query_ms;
+        let Inputs { selectors, reach_ms } = self.inputs().await;
+        let since_ms =
+            (query_ms - reach_ms.max(LOOKBACK_MS) - SLACK_MS).min(known_ms.unwrap_or(i64::MAX)) - 1000;
+        let mut found = Examination::default();
+        let mut recent = BTreeMap::new();
+        for selector in selectors {
+            for (labels, series) in self.stopped_series(&selector, alerts, since_ms).await? {
+                if series.last_sample_ms < query_ms - OVERDUE_MS {
+                    found.stopped.insert(labels, series);
+                } else {
+                    recent.insert(labels, series.last_sample_ms);
+                }
+            }
         }
-        let Some(last_ms) = stopped.values().map(|series| series.last_sample_ms).max() else {
-            return Ok(Default::default());
-        };
-        // The instances of a service report in turn.
-        let services = self.silent_senders(since_ms..last_ms + OVERDUE_MS, false).await?;
-        let instances = self.silent_senders(since_ms..last_ms + EXPORT_MS, true).await?;
-        Ok((stopped, SilentSenders { services, instances }))
+        found.fading = self.held_at(recent).await?;
+        if let Some(last_ms) = found.stopped.values().map(|series| series.last_sample_ms).max() {
+            // The instances of a service report in turn.
+            found.silent.services = self.silent_senders(since_ms..last_ms + OVERDUE_MS, false).await?;
+            found.silent.instances = self.silent_senders(since_ms..last_ms + EXPORT_MS, true).await?;
+        }
+        Ok(found)
+    }
+
+    /// Keeps the `alerts` that the rule returns at about their time. Those within one export share a query.
+    async fn held_at(&self, mut alerts: BTreeMap<Labels, i64>) -> Result<BTreeMap<Labels, i64>, QueryError> {
+        let Expander { backend, rule, tick, .. } = self.0;
+        let mut held = BTreeMap::new();
+        while let Some(time_ms) = alerts.values().copied().max() {
+            let result = backend.query(Query::of(rule, tick.group, time_ms)).await?.vector;
+            let returned = BTreeSet::from_iter(self.0.labels(result).await?);
+            let together = alerts.extract_if(.., |_, last_ms| *last_ms > time_ms - EXPORT_MS);
+            held.extend(together.filter(|(labels, _)| returned.contains(labels)));
+        }
+        Ok(held)
     }
 
     /// Returns the senders that have samples in `time_ms`, and none afterwards.
@@ -122,33 +160,40 @@ impl<B: Backend> Resolutions<'_, B> {
         let since = |start_ms| {
             let request =
                 SendersRequest { by_instance, ..SendersRequest::new(Signal::Metrics, start_ms..i64::MAX) };
-            self.backend.senders(request, &self.tick.group.source_tenants)
+            self.0.backend.senders(request, &self.0.tick.group.source_tenants)
         };
         let all = since(time_ms.start).await?;
         Ok(&all - &since(time_ms.end).await?)
     }
 
-    /// Returns the selectors of the series of clients that the rule reads. Recorded series end with stale markers, so those of
-    /// their rules stand for them.
-    async fn inputs(&self) -> BTreeSet<String> {
-        let mut inputs = BTreeSet::new();
+    /// Recorded series end with stale markers, so the inputs of their rules stand for them.
+    async fn inputs(&self) -> Inputs {
+        let Expander { backend, rule, .. } = self.0;
+        let mut inputs = Inputs::default();
         let mut expanded = BTreeSet::new();
-        let mut expressions = vec![self.rule.expression.clone()];
-        while let Some(expression) = expressions.pop().filter(|_| inputs.len() < SELECTORS_MAX) {
-            for matchers in self.backend.compute(move || selectors(&expression)).await.unwrap_or_default() {
-                let name = metric_of(&matchers).unwrap_or("");
-                let recorded = self.backend.expressions_of(name);
+        // Each with the reach of the rules that read its result.
+        let mut expressions = vec![(rule.expression.clone(), 0)];
+        while let Some((text, outer_ms)) =
+            expressions.pop().filter(|_| inputs.selectors.len() < SELECTORS_MAX)
+        {
+            let Some(plan) = backend.compute(move || plan(&text)).await else { continue };
+            let reads = plan.leaf_request().map(|request| request.0).unwrap_or_default();
+            for (matchers, read) in plan.selectors().iter().zip(reads) {
+                let reach_ms = outer_ms + (read.windows.last_ms - read.windows.start_ms());
+                let name = metric_of(matchers).unwrap_or("");
+                let recorded = backend.expressions_of(name);
                 if recorded.is_empty() && !is_statistics_name(name) {
-                    inputs.insert(format_matchers(&matchers));
+                    inputs.selectors.insert(format_matchers(matchers));
+                    inputs.reach_ms = inputs.reach_ms.max(reach_ms);
                 } else if expanded.insert(name.to_owned()) {
-                    expressions.extend(recorded);
+                    expressions.extend(recorded.into_iter().map(|text| (text, reach_ms)));
                 }
             }
         }
         inputs
     }
 
-    /// Returns the `alerts` for which all series of `selector` have stopped. A series belongs to an alert unless they have
+    /// Returns the `alerts` for which no series of `selector` has a sample in the last export. A series belongs to an alert unless they have
     /// different values of one of its labels.
     async fn stopped_series(
         &self,
@@ -156,18 +201,18 @@ impl<B: Backend> Resolutions<'_, B> {
         alerts: &[&Labels],
         since_ms: i64,
     ) -> Result<Vec<(Labels, StoppedSeries)>, QueryError> {
-        let Tick { query_ms, group, .. } = self.tick;
+        let Expander { backend, rule, tick: Tick { query_ms, group, .. }, .. } = self.0;
         let names = alerts.iter().flat_map(|labels| labels.iter()).map(|(name, _)| name);
-        let names = BTreeSet::from_iter(names.filter(|name| !self.rule.labels.contains_key(*name)));
+        let names = BTreeSet::from_iter(names.filter(|name| !rule.labels.contains_key(*name)));
         let names = Vec::from_iter(names);
         let by = Vec::from_iter(names.iter().map(|name| quoted(name))).join(", ");
-        let overdue_seconds = (query_ms - OVERDUE_MS) / 1000;
-        let text = format!("topk by ({by}) (1, timestamp({selector})) < {overdue_seconds}");
-        let query = Query { text, lookback_ms: query_ms - since_ms, ..Query::of(self.rule, group, query_ms) };
+        let bound_seconds = (query_ms - EXPORT_MS) / 1000;
+        let text = format!("topk by ({by}) (1, timestamp({selector})) < {bound_seconds}");
+        let query = Query { text, lookback_ms: query_ms - since_ms, ..Query::of(rule, group, query_ms) };
 
         // The series by the names of the labels that they share with alerts, and then by those labels.
         let mut newest = BTreeMap::<Vec<&str>, BTreeMap<Labels, StoppedSeries>>::new();
-        for (labels, sample) in self.backend.query(query).await?.vector {
+        for (labels, sample) in backend.query(query).await?.vector {
             let shared = Vec::from_iter(names.iter().copied().filter(|name| !labels.get(name).is_empty()));
             let service = Some(labels.get("job")).filter(|job| !job.is_empty()).unwrap_or(UNNAMED_SENDER);
             let last_sample_ms = (float_of(&sample) * 1e3).round() as i64;

@@ -65,6 +65,12 @@ impl Backend for Arc<Mutex<Storage>> {
         if let Some((_, bound)) = query.text.split_once(r#"timestamp({__name__="input"})) < "#) {
             return Ok(storage.overdue_input(&query, bound.parse().unwrap()).into());
         }
+        if let Some(range) = query.text.strip_prefix("last_over_time(input[") {
+            let seconds: i64 = range.strip_suffix("s]) > 0").unwrap().parse().unwrap();
+            let mut vector = storage.select("input", query.time_ms, seconds * 1000);
+            vector.retain(|(_, sample)| float_of(sample) > 0.0);
+            return Ok(vector.into());
+        }
         Ok(Answer {
             vector: storage.select(name, query.time_ms, query.lookback_ms),
             warning: storage.warning.clone(),
@@ -539,6 +545,27 @@ fn alert_of_a_silent_service_fires_on_for_an_hour() {
         assert_eq!(states, [vec![Firing; 59], vec![Inactive]].concat());
         let said = "The data of this alert stopped at 1970-01-01T16:41:00Z, so its condition may still hold.";
         assert_eq!(world.no_data_annotation(), said);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// The model looks only at the last sample, which follows the first by `delay` seconds.
+    #[test]
+    fn alert_of_a_stopped_sender_follows_its_last_sample(
+        range in prop::sample::select(&[20, 60, 300, 720, 1800]),
+        delay in 1..44_i64,
+        is_bad: bool,
+    ) {
+        let mut world = World::new(&format!("{{alert: A, expr: 'last_over_time(input[{range}s]) > 0'}}"));
+        world.step_with(&[DISK]);
+        let labels: Labels = [("__name__", "input")].iter().chain(DISK.0).copied().collect();
+        let value = f64::from(u8::from(is_bad));
+        world.storage.lock().series.get_mut(&labels).unwrap().insert(world.time_ms + delay * 1000, value);
+        let states = Vec::from_iter((0..45).map(|_| world.step_with(&[])));
+        prop_assert_eq!(states, [if is_bad { Firing } else { Inactive }; 45]);
+        prop_assert_eq!(world.no_data_annotation().is_empty(), !is_bad);
     }
 }
 
