@@ -49,8 +49,9 @@ impl<B: History> Pass<'_, B> {
         let (mut episodes, mut error) = self.missed_episodes(rule, state, self.steps).await?;
         // Earlier steps can have made an alert pending.
         if rule.for_ms > 0 && episodes.iter().any(|episode| episode.run.first_ms == start_ms) {
-            let loaded_ms = rule.loaded_at_ms - self.tick.offset_ms();
-            let steps = self.schedule.steps(loaded_ms.max(start_ms - rule.for_ms - step_ms), end_ms);
+            let floor_ms = state.revisable_from_ms(self.tick.time_ms).unwrap_or(0).max(rule.loaded_at_ms);
+            let first_ms = (floor_ms - self.tick.offset_ms()).max(start_ms - rule.for_ms - step_ms);
+            let steps = self.schedule.steps(first_ms, end_ms);
             (episodes, error) = self.missed_episodes(rule, state, steps).await?;
         }
 

@@ -374,6 +374,16 @@ fn span_that_decides_about_an_earlier_step_fires_its_alert() {
 }
 
 #[test]
+fn steps_of_a_downtime_await_the_backlog_before_they_count() {
+    // Until the backlog arrives in minute 15, the condition seems to hold from minute 11 on.
+    let backlog = (11..15).map(|minute| Event { weight: -1, ..error(minute, 15 - minute) });
+    let events = Vec::from_iter((11..15).map(|minute| error(minute, 0)).chain(backlog));
+    let mut world = World::new(2, &events).run(11);
+    (0..3).for_each(|_| world.step(Fault::Restart));
+    assert_eq!(world.run(20).firing, BTreeMap::new());
+}
+
+#[test]
 fn late_episode_fires_although_a_newer_one_has_fired() {
     assert_eq!(World::new(0, &[error(10, 30), error(20, 0)]).run(50).firing[&0], [20, 21, 40, 41, 42].into());
 }
