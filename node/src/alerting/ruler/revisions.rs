@@ -84,6 +84,7 @@ impl RevisionTask {
         let started = Instant::now();
         let mut evaluated = Duration::ZERO;
         let mut pause = PAUSE_MIN;
+        let mut renewal = None;
         loop {
             sleep(pause).await;
             let group = definition.borrow().clone();
@@ -100,10 +101,13 @@ impl RevisionTask {
             evaluated += evaluating.take();
             let load = evaluated.div_duration_f64(started.elapsed());
             pause = ruler.revision_credit.lock().pause_after(self.busy.take(), load);
-            let hold_ms =
-                pause.as_millis() as i64 + HOLD_MS_MIN.max(HOLD_INTERVALS * ruler.interval_ms(&group));
+            pause = shortened(pause, renewal);
+            let grace =
+                Duration::from_millis(HOLD_MS_MIN.max(HOLD_INTERVALS * ruler.interval_ms(&group)) as u64);
             let _turn = turn.lock().await;
-            self.apply(revision, hold_ms);
+            if self.apply(revision, (pause + grace).as_millis() as i64) {
+                renewal = Some(Instant::now() + pause + grace * 2 / 3);
+            }
         }
     }
 
@@ -135,16 +139,25 @@ impl RevisionTask {
         Ok(())
     }
 
-    /// If another front has taken the group meanwhile, it finds the same alerts.
-    fn apply(&self, revision: Revision, hold_ms: i64) {
-        let Some(mut snapshot) = self.own_snapshot().map(Arc::unwrap_or_clone) else { return };
+    /// Returns whether the state has changed. If another front has taken the group meanwhile, it finds the same alerts.
+    fn apply(&self, revision: Revision, hold_ms: i64) -> bool {
+        let Some(mut snapshot) = self.own_snapshot().map(Arc::unwrap_or_clone) else { return false };
         let now_ms = self.ruler.now_ms();
         let reserve =
             |held_bytes, wanted_bytes| self.reviser.backend().reserve_alerts(held_bytes, wanted_bytes);
-        if snapshot.state.apply(revision, now_ms..now_ms + hold_ms, reserve) {
+        let has_changed = snapshot.state.apply(revision, now_ms..now_ms + hold_ms, reserve);
+        if has_changed {
             self.ruler.store_state(snapshot);
         }
+        has_changed
     }
+}
+
+/// Ends a pause at the time of `renewal`, unless that has passed. A late alert would resolve if its hold ended before the next
+/// revision, although its sender is merely still late.
+fn shortened(pause: Duration, renewal: Option<Instant>) -> Duration {
+    let left = renewal.map(|time| time.saturating_duration_since(Instant::now()));
+    left.filter(|left| !left.is_zero()).map_or(pause, |left| pause.min(left).max(PAUSE_MIN))
 }
 
 /// Returns the signals that an expression can read. A semi-join reads the other kind of records.
@@ -167,5 +180,14 @@ mod tests {
         assert_eq!([seconds(9990, 0.0005), seconds(30, 0.0005), seconds(30, 0.0)], [5.0, 400.0, 900.0]);
         sleep(Duration::from_secs(7)).await;
         assert_eq!([seconds(30, 0.0005), seconds(30, 0.0005)], [5.0, 400.0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn revision_precedes_the_end_of_a_hold_only_once() {
+        let [long, left] = [900, 120].map(Duration::from_secs);
+        let renewal = Some(Instant::now() + left);
+        assert_eq!([shortened(PAUSE_MIN, renewal), shortened(long, renewal)], [PAUSE_MIN, left]);
+        sleep(left).await;
+        assert_eq!([shortened(long, renewal), shortened(long, None)], [long, long]);
     }
 }
