@@ -33,7 +33,9 @@ pub use history::{PastEpisode, history_selectors, past_episodes};
 pub use revision::{History, LATENESS_MS_MAX, REVISION_PAUSE_MS_MAX, Reviser, Revision};
 pub use schedule::Schedule;
 pub use slo::{Objective, SLO_LABEL};
-pub use state::{Alert, AlertState, GroupState, LATE_ANNOTATION, NO_DATA_ANNOTATION, RuleState};
+pub use state::{
+    Alert, AlertState, GroupState, LATE_ANNOTATION, NO_DATA_ANNOTATION, RuleState, late_since_ms,
+};
 
 #[cfg(test)]
 mod tests;

@@ -437,6 +437,12 @@ impl RuleState {
     }
 }
 
+/// Returns the first time in the [`LATE_ANNOTATION`] of an alert, which also reaches those who have only its annotations.
+pub fn late_since_ms(annotations: &Labels) -> Option<i64> {
+    let mut words = annotations.get(LATE_ANNOTATION).split([' ', ',']);
+    words.find_map(|word| DateTime::parse_from_rfc3339(word).ok()).map(|time| time.timestamp_millis())
+}
+
 /// Formats a time for an annotation.
 pub(crate) fn rfc3339(time_ms: i64) -> String {
     DateTime::from_timestamp_millis(time_ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)

@@ -356,6 +356,7 @@ fn late_episode_fires_once_and_says_when_it_happened() {
     assert_eq!(world.firing[&0], [130, 131, 132].into());
     let said = "The condition held from 1970-01-07T22:50:00Z to 1970-01-07T22:51:00Z, according to data that arrived later.";
     assert_eq!(world.late_annotations, [said.to_owned()].into());
+    assert_eq!(late_since_ms(&Labels::from_iter([(LATE, said)])), Some(START_MS + 10 * MINUTE));
     let recorded = (0..160).filter(|minute| !world.stored("ALERTS", "firing", *minute).is_empty());
     assert_eq!(Vec::from_iter(recorded), [10, 11]);
 }

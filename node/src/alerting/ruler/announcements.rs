@@ -6,21 +6,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
 use oteld_rules::{Alert, Group, Rule};
 
 use super::Ruler;
-use super::delivery::{ClueSearch, latest_subjects, subject_of};
+use super::delivery::{ClueSearch, Topic, latest_topics};
 use super::states::Snapshot;
 
 /// What this front remembers about the alerts of one group for one Alertmanager.
 #[derive(Default)]
 pub(super) struct Announcements {
     told: BTreeMap<Labels, Told>,
-    /// By the name of the alerts and their subject, with the start of the latest one. A resend replaces all annotations, so it
+    /// By the name of the alerts and their topic, with the start of the latest one. A resend replaces all annotations, so it
     /// must repeat the clues.
-    searches: BTreeMap<(String, Subject), (i64, Arc<ClueSearch>)>,
+    searches: BTreeMap<(String, Topic), (i64, Arc<ClueSearch>)>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -75,13 +74,13 @@ impl Announcements {
                 firing
                     .entry(&rule.name)
                     .or_default()
-                    .push((fired_at_ms, subject_of(labels, &alert.annotations)));
+                    .push((fired_at_ms, Topic::of(labels, &alert.annotations)));
             }
         }
         let mut previous = std::mem::take(&mut self.searches);
         for (name, alerts) in firing {
-            for (subject, fired_at_ms) in latest_subjects(alerts) {
-                let key = (name.to_owned(), subject);
+            for (topic, fired_at_ms) in latest_topics(alerts) {
+                let key = (name.to_owned(), topic);
                 let known = previous
                     .remove(&key)
                     .filter(|(at_ms, of)| *at_ms >= fired_at_ms && !of.is_outdated(ruler));
@@ -106,7 +105,7 @@ impl Announcements {
         &self,
         Announcement { rule, labels, alert }: &Announcement<'_>,
     ) -> Option<&ClueSearch> {
-        let (_, search) = self.searches.get(&(rule.name.clone(), subject_of(labels, &alert.annotations)))?;
+        let (_, search) = self.searches.get(&(rule.name.clone(), Topic::of(labels, &alert.annotations)))?;
         alert.resolved_at_ms.is_none().then_some(&**search)
     }
 }

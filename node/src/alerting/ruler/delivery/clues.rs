@@ -1,6 +1,7 @@
 //! Searches for the clues of alerts in the background, and shares them between all receivers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use oteld_columnar::model::Tenant;
 use oteld_env::Priority;
 use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
-use oteld_rules::Language;
+use oteld_rules::{Language, late_since_ms};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
@@ -33,9 +34,30 @@ const CLUE_SUBJECTS_MAX: usize = 3;
 const WINDOW_MS_MAX: i64 = 15 * 60_000;
 const LEAD_MS: i64 = 5 * 60_000;
 
-/// The recent searches by tenant and subject.
+/// What the clues of an alert must explain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::alerting::ruler) struct Topic {
+    subject: Subject,
+    /// If the alert was found late, the time at which its condition held. It is rounded down, so that alerts share a search.
+    late_ms: Option<i64>,
+}
+
+impl Topic {
+    pub(in crate::alerting::ruler) fn of(labels: &Labels, annotations: &Labels) -> Self {
+        let late_ms = late_since_ms(annotations).map(|time_ms| time_ms - time_ms.rem_euclid(LEAD_MS));
+        Topic { subject: subject_of(labels, annotations), late_ms }
+    }
+
+    /// Returns the time to examine.
+    fn window_ms(&self, fired_at_ms: i64, now_ms: i64) -> Range<i64> {
+        let end_ms = self.late_ms.map_or(now_ms, |late_ms| now_ms.min(late_ms - LEAD_MS + WINDOW_MS_MAX));
+        (self.late_ms.unwrap_or(fired_at_ms).min(end_ms) - LEAD_MS).max(end_ms - WINDOW_MS_MAX)..end_ms
+    }
+}
+
+/// The recent searches by tenant and topic.
 #[derive(Default)]
-pub(in crate::alerting::ruler) struct ClueCache(Mutex<BTreeMap<(String, Subject), Arc<ClueSearch>>>);
+pub(in crate::alerting::ruler) struct ClueCache(Mutex<BTreeMap<(String, Topic), Arc<ClueSearch>>>);
 
 pub(in crate::alerting::ruler) struct ClueSearch {
     started: Instant,
@@ -52,8 +74,7 @@ struct FoundClues {
     range: String,
 }
 
-/// Returns what the clues of an alert must explain.
-pub(in crate::alerting::ruler) fn subject_of(labels: &Labels, annotations: &Labels) -> Subject {
+fn subject_of(labels: &Labels, annotations: &Labels) -> Subject {
     let label = |name| Some(labels.get(name).to_owned()).filter(|value| !value.is_empty());
     let Some(service) = label("service_name").or_else(|| label("service")) else {
         return Subject::default();
@@ -62,16 +83,16 @@ pub(in crate::alerting::ruler) fn subject_of(labels: &Labels, annotations: &Labe
     Subject { service: Some(service), operation: label("span_name"), symptom }
 }
 
-/// Selects the subjects that get clues, given the start and the subject of each alert. Returns their latest starts.
-pub(in crate::alerting::ruler) fn latest_subjects(mut alerts: Vec<(i64, Subject)>) -> BTreeMap<Subject, i64> {
+/// Selects the topics that get clues, given the start and the topic of each alert. Returns their latest starts.
+pub(in crate::alerting::ruler) fn latest_topics(mut alerts: Vec<(i64, Topic)>) -> BTreeMap<Topic, i64> {
     alerts.sort();
-    let mut subjects = BTreeMap::new();
-    while subjects.len() < CLUE_SUBJECTS_MAX
-        && let Some((fired_at_ms, subject)) = alerts.pop()
+    let mut topics = BTreeMap::new();
+    while topics.len() < CLUE_SUBJECTS_MAX
+        && let Some((fired_at_ms, topic)) = alerts.pop()
     {
-        subjects.entry(subject).or_insert(fired_at_ms);
+        topics.entry(topic).or_insert(fired_at_ms);
     }
-    subjects
+    topics
 }
 
 impl ClueSearch {
@@ -108,11 +129,11 @@ impl ClueSearch {
 }
 
 impl Ruler {
-    /// Returns a recent search for the clues of `subject`, or starts one.
+    /// Returns a recent search for the clues of `topic`, or starts one.
     pub(in crate::alerting::ruler) fn clue_search(
         self: &Arc<Self>,
         tenant: &str,
-        subject: &Subject,
+        topic: &Topic,
         fired_at_ms: i64,
     ) -> Arc<ClueSearch> {
         let deletions = self.deletions_revision();
@@ -120,27 +141,26 @@ impl Ruler {
         searches
             .retain(|_, search| search.started.elapsed() < CLUES_VALIDITY && search.deletions == deletions);
         let start = || {
-            let subject = subject.clone();
+            let subject = topic.subject.clone();
+            let window_ms = topic.window_ms(fired_at_ms, self.now_ms());
             let search =
                 Arc::new(ClueSearch { started: Instant::now(), deletions, subject, found: SetOnce::new() });
-            self.env.tasks.spawn(self.clone().run_search(tenant.to_owned(), search.clone(), fired_at_ms));
+            self.env.tasks.spawn(self.clone().run_search(tenant.to_owned(), search.clone(), window_ms));
             search
         };
-        searches.entry((tenant.to_owned(), subject.clone())).or_insert_with(start).clone()
+        searches.entry((tenant.to_owned(), topic.clone())).or_insert_with(start).clone()
     }
 
     fn deletions_revision(&self) -> u64 {
         self.local.view.state().tombstones.version.revision
     }
 
-    async fn run_search(self: Arc<Self>, tenant: String, search: Arc<ClueSearch>, fired_at_ms: i64) {
-        _ = search.found.set(self.search_clues(&tenant, &search, fired_at_ms).await);
+    async fn run_search(self: Arc<Self>, tenant: String, search: Arc<ClueSearch>, window_ms: Range<i64>) {
+        _ = search.found.set(self.search_clues(&tenant, &search, window_ms).await);
     }
 
-    async fn search_clues(&self, tenant: &str, search: &ClueSearch, fired_at_ms: i64) -> FoundClues {
-        let now_ms = self.now_ms();
-        let start_ms = (fired_at_ms.min(now_ms) - LEAD_MS).max(now_ms - WINDOW_MS_MAX);
-        let window = start_ms.max(0) as u64 * 1_000_000..now_ms.max(0) as u64 * 1_000_000;
+    async fn search_clues(&self, tenant: &str, search: &ClueSearch, window_ms: Range<i64>) -> FoundClues {
+        let window = window_ms.start.max(0) as u64 * 1_000_000..window_ms.end.max(0) as u64 * 1_000_000;
         let deadline = search.started + CLUES_TIMEOUT;
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
         let queue = Queue { tenant: tenant.to_owned(), work: Work::Files };
@@ -154,7 +174,7 @@ impl Ruler {
             }
             Err(_) => failed("the front is busy with the queries of rules".to_owned()),
         };
-        FoundClues { clues, range: encode_range(start_ms, now_ms) }
+        FoundClues { clues, range: encode_range(window_ms.start, window_ms.end) }
     }
 }
 
@@ -205,6 +225,17 @@ mod tests {
             assert_eq!(search.timely_evidence(&Links::default()).await[0].key, "clues_warning");
         }
         assert_eq!(started.elapsed().as_secs(), 3);
+    }
+
+    #[test]
+    fn clues_of_a_late_alert_are_about_its_episode() {
+        let minutes = |late: &str| {
+            let topic = Topic::of(&Labels::default(), &Labels::from_iter([("oteld_late", late)]));
+            let window_ms = topic.window_ms(60 * 60_000, 61 * 60_000);
+            [window_ms.start, window_ms.end].map(|time_ms| time_ms / 60_000)
+        };
+        let late = ["", "held at 1970-01-01T00:22:00Z, by", "held from 1970-01-01T00:58:00Z to"];
+        assert_eq!(late.map(minutes), [[55, 61], [15, 30], [50, 61]]);
     }
 
     #[test]

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use oteld_query::analysis::diagnosis::Subject;
 use oteld_query::promql::Labels;
 use oteld_rules::notification::{Destination, Entry, Message, Route, Stage};
 use oteld_rules::{AlertState, Rule};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::clues::{ClueSearch, latest_subjects, subject_of};
+use super::clues::{ClueSearch, Topic, latest_topics};
 use super::names::{Pairs, portable_names};
 use super::render::{Evidence, Notification, NotifiedAlert};
 use super::transport::{CONNECTIONS_MAX, DeliveryError};
@@ -57,7 +56,7 @@ impl Ruler {
                 ended_at_ms: episode.ended_at_ms,
             };
             let fingerprint = xxh3_64_with_seed(tenant.as_bytes(), key.fingerprint);
-            let clues = evidence.get(&subject_of(&episode.labels, &episode.annotations));
+            let clues = evidence.get(&Topic::of(&episode.labels, &episode.annotations));
             NotifiedAlert {
                 id: xxh3_64_with_seed(&key.started_at_ms.to_le_bytes(), fingerprint),
                 fingerprint,
@@ -179,13 +178,13 @@ impl Ruler {
     }
 
     /// Returns the searches for the alerts that began last.
-    fn searches_of(self: &Arc<Self>, tenant: &str, message: &Message) -> Vec<(Subject, Arc<ClueSearch>)> {
+    fn searches_of(self: &Arc<Self>, tenant: &str, message: &Message) -> Vec<(Topic, Arc<ClueSearch>)> {
         let open = message.entries.iter().filter(|entry| entry.episode.ended_at_ms.is_none());
         let alerts =
-            open.map(|of| (of.key.started_at_ms, subject_of(&of.episode.labels, &of.episode.annotations)));
-        let searches = latest_subjects(alerts.collect()).into_iter().map(|(subject, fired_ms)| {
-            let search = self.clue_search(tenant, &subject, fired_ms);
-            (subject, search)
+            open.map(|of| (of.key.started_at_ms, Topic::of(&of.episode.labels, &of.episode.annotations)));
+        let searches = latest_topics(alerts.collect()).into_iter().map(|(topic, fired_ms)| {
+            let search = self.clue_search(tenant, &topic, fired_ms);
+            (topic, search)
         });
         searches.collect()
     }
@@ -195,10 +194,10 @@ impl Ruler {
         tenant: &str,
         message: &Message,
         links: &Links,
-    ) -> BTreeMap<Subject, Evidence> {
+    ) -> BTreeMap<Topic, Evidence> {
         let mut evidence = BTreeMap::new();
-        for (subject, search) in self.searches_of(tenant, message) {
-            evidence.insert(subject, search.timely_evidence(links).await);
+        for (topic, search) in self.searches_of(tenant, message) {
+            evidence.insert(topic, search.timely_evidence(links).await);
         }
         evidence
     }

@@ -17,7 +17,7 @@ mod transport;
 mod mail;
 mod simulated;
 
-pub(super) use self::clues::{CLUES_DELAY_MAX, ClueCache, ClueSearch, latest_subjects, subject_of};
+pub(super) use self::clues::{CLUES_DELAY_MAX, ClueCache, ClueSearch, Topic, latest_topics};
 pub(super) use self::ledgers::{LedgerTable, TenantLedger};
 pub(super) use self::names::ascii_names;
 pub(super) use self::render::annotations_with;
