@@ -440,8 +440,11 @@ impl Evaluated<'_> {
             state.track_outage(error.iter().chain(&write_error).any(is_outage), time_ms);
             incomplete.extend((lacks_input || state.outage_ms.is_some()).then(|| rule.name.clone()));
         }
-        let has_failed = error.is_some() || is_recording && write_error.is_some();
-        state.failing_since_ms = has_failed.then(|| state.failing_since_ms.unwrap_or(time_ms));
+        if error.is_some() || is_recording && write_error.is_some() {
+            let was_failing = state.error.is_some() || is_recording && state.write_error.is_some();
+            let earlier_ms = state.failed_ms.take().filter(|_| was_failing);
+            state.failed_ms = Some(earlier_ms.map_or(time_ms, |earlier_ms| earlier_ms.start)..time_ms);
+        }
         [state.error, state.write_error] = [error, write_error].map(|error| error.map(|error| error.message));
         state
     }

@@ -105,7 +105,7 @@ pub fn failing_rules(
     }
     findings(file, group, state, |rule, own| {
         let is_lasting =
-            own.failing_since_ms.is_some_and(|since_ms| state.time_ms - since_ms >= default_interval_ms);
+            own.lasting_failure_ms(default_interval_ms).is_some_and(|time_ms| time_ms.end == state.time_ms);
         let error = own.failure().filter(|_| is_lasting).or(own.revision_error.as_deref()).or(stall)?;
         Some(format!("Cannot evaluate the rule {}: {error}", rule.name))
     })

@@ -56,9 +56,9 @@ pub struct RuleState {
     pub(crate) outage_ms: Option<Range<i64>>,
     /// No alert resolves before this time.
     hold_until_ms: i64,
-    /// The first of the consecutive evaluations that have a [`RuleState::failure`].
+    /// The first and the last of the latest consecutive evaluations that had no result, or could not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) failing_since_ms: Option<i64>,
+    pub(crate) failed_ms: Option<Range<i64>>,
     /// The latest evaluations that omitted alerts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) storm: Option<Storm>,
@@ -203,10 +203,11 @@ impl GroupState {
         reserve: impl Fn(usize, usize) -> usize,
     ) -> bool {
         let mut has_changed = false;
-        for (key, RuleRevision { mut late, error, .. }) in revision.0 {
+        for (key, RuleRevision { mut late, errors, .. }) in revision.0 {
             let Some(rule) = self.rules.get_mut(&key) else { continue };
             let is_recent = rule.revised_at_ms > Some(time_ms.start - FINDING_MS_MIN);
-            let error = error.or_else(|| rule.revision_error.clone().filter(|_| is_recent));
+            let error =
+                errors.into_values().next().or_else(|| rule.revision_error.clone().filter(|_| is_recent));
             // The next revision finds those that do not fit again.
             rule.truncate(&mut late, &reserve);
             if late.is_empty() && error == rule.revision_error {
@@ -269,6 +270,11 @@ impl RuleState {
     /// Returns the reason why the latest evaluation failed in any way.
     pub fn failure(&self) -> Option<&str> {
         self.error.as_deref().or(self.write_error.as_deref())
+    }
+
+    /// Returns [`RuleState::failed_ms`] if those evaluations took long enough to raise an alert.
+    pub(crate) fn lasting_failure_ms(&self, default_interval_ms: i64) -> Option<Range<i64>> {
+        self.failed_ms.clone().filter(|time_ms| time_ms.end - time_ms.start >= default_interval_ms)
     }
 
     /// Returns whether a new alert may have been active before this state began, according to `ALERTS_FOR_STATE`. That

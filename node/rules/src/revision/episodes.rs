@@ -46,13 +46,13 @@ impl<B: History> Pass<'_, B> {
         state: &RuleState,
     ) -> Result<RuleRevision, QueryError> {
         let Timeline { start_ms, end_ms, step_ms } = self.steps;
-        let (mut episodes, mut error) = self.missed_episodes(rule, state, self.steps).await?;
+        let (mut episodes, mut errors) = self.missed_episodes(rule, state, self.steps).await?;
         // Earlier steps can have made an alert pending.
         if rule.for_ms > 0 && episodes.iter().any(|episode| episode.run.first_ms == start_ms) {
             let floor_ms = state.revisable_from_ms(self.tick.time_ms).unwrap_or(0).max(rule.loaded_at_ms);
             let first_ms = (floor_ms - self.tick.offset_ms()).max(start_ms - rule.for_ms - step_ms);
             let steps = self.schedule.steps(first_ms, end_ms);
-            (episodes, error) = self.missed_episodes(rule, state, steps).await?;
+            (episodes, errors) = self.missed_episodes(rule, state, steps).await?;
         }
 
         let offset_ms = self.tick.offset_ms();
@@ -85,22 +85,22 @@ impl<B: History> Pass<'_, B> {
         }
         let late_from_ms =
             late.values().flatten().map(|episode| episode.run.firing(rule, step_ms).start_ms).min();
-        Ok(RuleRevision { late: self.late_alerts(rule, late).await?, late_from_ms, error })
+        Ok(RuleRevision { late: self.late_alerts(rule, late).await?, late_from_ms, errors })
     }
 
-    /// Returns the runs that end within the steps of this pass without a firing alert, and the first error of a step.
+    /// Returns the runs that end within the steps of this pass without a firing alert, and the errors of steps.
     async fn missed_episodes(
         &self,
         rule: &Rule,
         state: &RuleState,
         steps: Timeline,
-    ) -> Result<(Vec<Episode>, Option<String>), QueryError> {
+    ) -> Result<(Vec<Episode>, BTreeMap<i64, String>), QueryError> {
         let step_ms = steps.step_ms;
         let mut runs = BTreeMap::new();
-        let mut error = None;
+        let mut errors = BTreeMap::new();
         for steps in chunks(steps) {
             let results = self.evaluate(rule, steps).await?;
-            error = error.or(results.errors.into_values().next());
+            errors.extend(results.errors);
             runs = self.backend.compute(move || extend_runs(runs, &results.series, step_ms)).await;
         }
         let offset_ms = self.tick.offset_ms();
@@ -111,7 +111,7 @@ impl<B: History> Pass<'_, B> {
             run.last_ms >= self.steps.start_ms && !is_in_storm(state, run.last_ms + offset_ms, step_ms)
         }));
         if runs.is_empty() {
-            return Ok((Vec::new(), error));
+            return Ok((Vec::new(), errors));
         }
 
         let samples = runs.iter().map(|(series, run)| (series.clone(), run.last_sample.clone()));
@@ -132,7 +132,7 @@ impl<B: History> Pass<'_, B> {
         };
         let episodes =
             runs.into_iter().zip(labels).map(|((series, run), labels)| Episode { series, labels, run });
-        Ok((episodes.filter(is_missed).collect(), error))
+        Ok((episodes.filter(is_missed).collect(), errors))
     }
 
     /// Returns the query times at which each alert of a rule has fired, according to `ALERTS`.

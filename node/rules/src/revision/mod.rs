@@ -74,7 +74,8 @@ pub(crate) struct RuleRevision {
     pub late: BTreeMap<Labels, Alert>,
     /// The first query time of their episodes, including those whose alerts exceed the limits of the rule.
     pub late_from_ms: Option<i64>,
-    pub error: Option<String>,
+    /// By the query time of their steps.
+    pub errors: BTreeMap<i64, String>,
 }
 
 /// The steps of a rule that still need a revision.
@@ -88,10 +89,25 @@ struct Backlog {
     floor_ms: i64,
     /// The query time at which all steps were last due, if the rule reads whole traces.
     swept_ms: i64,
+    /// The query times of the first and the last step whose failure has raised an alert.
+    reported_ms: Option<(i64, i64)>,
     has_failed: bool,
 }
 
 impl Backlog {
+    fn add_reported(&mut self, time_ms: i64) {
+        let (first_ms, last_ms) = self.reported_ms.unwrap_or((time_ms, time_ms));
+        self.reported_ms = Some((first_ms.min(time_ms), last_ms.max(time_ms)));
+    }
+
+    /// Removes the `errors` that have been reported, because revisions meet the same steps again and again.
+    fn report_once(&mut self, errors: &mut BTreeMap<i64, String>) {
+        if let Some((first_ms, last_ms)) = self.reported_ms {
+            errors.retain(|time_ms, _| !(first_ms..=last_ms).contains(time_ms));
+        }
+        errors.keys().for_each(|time_ms| self.add_reported(*time_ms));
+    }
+
     /// Returns the query time from which to revise, given the least and the greatest one.
     fn start_ms(&self, language: Language, floor_ms: i64, last_ms: i64) -> i64 {
         let is_due = self.from_ms <= last_ms || self.changed_ms.is_some_and(|time_ms| time_ms <= last_ms);
@@ -108,12 +124,13 @@ impl Backlog {
 pub struct Reviser<B> {
     backend: B,
     external: External,
+    default_interval_ms: i64,
     backlogs: BTreeMap<RuleKey, Backlog>,
 }
 
 impl<B: History> Reviser<B> {
-    pub fn new(backend: B, external: External) -> Self {
-        Reviser { backend, external, backlogs: BTreeMap::new() }
+    pub fn new(backend: B, external: External, default_interval_ms: i64) -> Self {
+        Reviser { backend, external, default_interval_ms, backlogs: BTreeMap::new() }
     }
 
     pub fn backend(&self) -> &B {
@@ -168,15 +185,22 @@ impl<B: History> Reviser<B> {
                 RuleKind::Recording => pass.correct(&Vec::from_iter(rules.iter().map(|of| of.1))).await,
             };
             match outcome {
-                Ok(found) => {
+                Ok(mut found) => {
+                    for failed_ms in rules
+                        .iter()
+                        .filter_map(|(key, _)| state.rules[key].lasting_failure_ms(self.default_interval_ms))
+                    {
+                        backlog.add_reported(failed_ms.start - offset_ms);
+                        backlog.add_reported(failed_ms.end - offset_ms);
+                    }
+                    backlog.report_once(&mut found.errors);
                     // The next revision adds the late episodes to the history, and announces those that did not fit.
                     let from_ms = found.late_from_ms.unwrap_or(tick.query_ms + 1);
-                    *backlog =
-                        Backlog { from_ms, floor_ms, swept_ms: backlog.swept_ms, ..Backlog::default() };
+                    *backlog = Backlog { from_ms, changed_ms: None, floor_ms, has_failed: false, ..*backlog };
                     revision.0.insert(key, found);
                 }
                 Err(error) if std::mem::replace(&mut backlog.has_failed, true) => {
-                    revision.0.entry(key).or_default().error = Some(error.message);
+                    revision.0.entry(key).or_default().errors.insert(tick.query_ms, error.message);
                 }
                 Err(_) => {}
             }

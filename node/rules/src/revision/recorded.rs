@@ -34,7 +34,7 @@ impl<B: History> Pass<'_, B> {
         matchers.push(equal("__name__", name));
 
         let is_exclusive = !self.backend.is_shared(name);
-        let mut error = None;
+        let mut errors = BTreeMap::new();
         for steps in chunks(self.steps) {
             let mut expected =
                 Expected { steps, series: BTreeMap::new(), errors: BTreeMap::new(), is_exclusive };
@@ -45,7 +45,7 @@ impl<B: History> Pass<'_, B> {
                 let limit = self.tick.group.limit;
                 expected = self.backend.compute(move || expected.with(&rule, limit, &results.series)).await;
             }
-            error = error.or_else(|| expected.errors.values().next().cloned());
+            errors.extend(expected.errors.clone());
 
             let stored =
                 self.backend.samples(matchers.clone(), steps.start_ms - steps.step_ms..=steps.end_ms).await?;
@@ -54,7 +54,7 @@ impl<B: History> Pass<'_, B> {
                 self.backend.correct(corrections).await?;
             }
         }
-        Ok(RuleRevision { error, ..RuleRevision::default() })
+        Ok(RuleRevision { errors, ..RuleRevision::default() })
     }
 }
 

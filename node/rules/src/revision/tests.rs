@@ -37,7 +37,7 @@ struct Storage {
     corrections: usize,
     is_down: bool,
     expired_ms: i64,
-    failing_ms: Option<i64>,
+    failing_ms: Vec<i64>,
     silenced_ms: Option<RangeInclusive<i64>>,
 }
 
@@ -67,7 +67,7 @@ impl Backend for Shared {
     async fn query(&self, Query { text, time_ms, .. }: Query) -> Result<Answer, QueryError> {
         self.check()?;
         let storage = self.0.lock();
-        if storage.failing_ms == Some(time_ms) {
+        if storage.failing_ms.contains(&time_ms) {
             return Err(QueryError::bad("many-to-many"));
         }
         let parity = ["errors", "others"].iter().position(|name| text.contains(name));
@@ -228,7 +228,7 @@ impl World {
 
         let (evaluator, reviser) = self.front.get_or_insert_with(|| {
             let evaluator = Evaluator::new(self.storage.clone(), External::default(), 0);
-            (evaluator, Reviser::new(self.storage.clone(), External::default()))
+            (evaluator, Reviser::new(self.storage.clone(), External::default(), MINUTE))
         });
         let previous = std::mem::take(&mut self.state);
         self.state =
@@ -425,7 +425,7 @@ fn recorded_samples_outlive_their_rows() {
 #[test]
 fn step_that_cannot_be_evaluated_is_reported() {
     let world = World::new(0, &[]);
-    world.storage.0.lock().failing_ms = Some(START_MS + 3 * MINUTE);
+    world.storage.0.lock().failing_ms = vec![START_MS + 3 * MINUTE];
     let mut world = world.run(5);
     let findings = |world: &World| failing_rules("f", &world.group, &world.state, MINUTE, 0);
     assert!(
@@ -433,6 +433,20 @@ fn step_that_cannot_be_evaluated_is_reported() {
     );
     world.step(Fault::None);
     assert!(findings(&world).is_empty());
+}
+
+#[test]
+fn failure_is_reported_once_although_revisions_meet_it_again() {
+    for (failing, reported) in [(&[3][..], &[4][..]), (&[3, 4, 5], &[4, 5])] {
+        let events = Vec::from_iter((0..20).map(|minute| error(minute, 0)));
+        let mut world = World::new(0, &events);
+        world.storage.0.lock().failing_ms = failing.iter().map(|minute| START_MS + minute * MINUTE).collect();
+        let minutes = (0..20).filter(|_| {
+            world.step(Fault::None);
+            !failing_rules("f", &world.group, &world.state, MINUTE, 0).is_empty()
+        });
+        assert_eq!(Vec::from_iter(minutes), reported);
+    }
 }
 
 #[test]

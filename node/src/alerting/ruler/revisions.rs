@@ -69,7 +69,7 @@ impl RevisionTask {
     pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
         let busy = BusyTime::default();
         let backend = GroupBackend::new(ruler.clone(), id.clone(), Work::Revision, busy.clone());
-        let reviser = Reviser::new(backend, ruler.external.clone());
+        let reviser = Reviser::new(backend, ruler.external.clone(), ruler.config.interval.as_millis() as i64);
         RevisionTask { ruler, id, reviser, feeds: BTreeMap::new(), busy }
     }
 
