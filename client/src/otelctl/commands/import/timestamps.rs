@@ -312,12 +312,18 @@ impl TimestampParser {
         let utc = |time: u64| DateTime::from_timestamp_nanos(time as i64).naive_utc();
         let around = |time: NaiveDateTime| (time.year() - 1..=time.year() + 1).filter_map(in_year);
         let modified = utc(self.modified_unix_nano);
+        let is_written = |time: &NaiveDateTime| *time <= modified + TimeDelta::days(1);
+        // It allows for lines that are out of order, and for the zone.
+        let slack = TimeDelta::days(30);
         parsed.to_naive_datetime_with_offset(0).ok().or_else(|| {
             match (previous.map(utc), self.options.year) {
-                // The slack allows for lines that are out of order, and for the zone.
-                (Some(previous), _) => around(previous).find(|time| *time + TimeDelta::days(30) >= previous),
+                (Some(previous), _) => around(previous)
+                    .find(|time| *time + slack >= previous)
+                    // An older log may have been appended.
+                    .filter(|time| *time <= previous + slack || is_written(time))
+                    .or_else(|| around(previous).rfind(is_written)),
                 (None, Some(year)) => in_year(year),
-                (None, None) => around(modified).rfind(|time| *time <= modified + TimeDelta::days(1)),
+                (None, None) => around(modified).rfind(is_written),
             }
         })
     }
@@ -623,6 +629,13 @@ mod tests {
             });
             assert_eq!(parser.parse(line, None), parse_moment("2023-11-04T22:13:20Z"), "{line}");
         }
+    }
+
+    #[test]
+    fn a_missing_year_puts_no_older_line_into_the_future() {
+        let time =
+            parser(Parsing::default()).parse("Nov  5 00:00:00 host sshd: one", parse_moment("2024-01-20"));
+        assert_eq!(time, parse_moment("2023-11-05"));
     }
 
     #[test]
