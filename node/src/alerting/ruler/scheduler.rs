@@ -16,18 +16,23 @@ pub(super) enum Work {
     /// Evaluating the rules that users have created in the console.
     Console,
     Revision,
+    /// Searching for the clues of alerts, which can take seconds each.
+    Clues,
 }
 
 pub(super) struct Scheduler {
     permits: FairQueue<Queue>,
     /// The permits that the console rules of one tenant may hold.
     console_permits_max: u64,
+    /// The same for its clues. A burst of alerts must not delay the evaluations that find the next ones.
+    clue_permits_max: u64,
 }
 
 impl Scheduler {
     pub(super) fn new(concurrency_max: usize, cores: usize) -> Self {
         let console_permits_max = (cores.min(concurrency_max) / 2).max(1) as u64;
-        Scheduler { permits: FairQueue::new(concurrency_max), console_permits_max }
+        let clue_permits_max = (concurrency_max / 2).max(1) as u64;
+        Scheduler { permits: FairQueue::new(concurrency_max), console_permits_max, clue_permits_max }
     }
 
     /// Waits for a permit to run a query or templates. Cancel-safe.
@@ -36,6 +41,7 @@ impl Scheduler {
             Work::Files => u64::MAX,
             Work::Console => self.console_permits_max,
             Work::Revision => 1,
+            Work::Clues => self.clue_permits_max,
         };
         self.permits.acquire(queue, permits_max).await
     }
@@ -61,5 +67,8 @@ mod tests {
             take_all("bank", Work::Files),
         ];
         assert_eq!(held.each_ref().map(Vec::len), [2, 6, 1, 1]);
+        drop(held);
+        let held = [take_all("shop", Work::Clues), take_all("shop", Work::Files)];
+        assert_eq!(held.each_ref().map(Vec::len), [4, 4]);
     }
 }

@@ -163,7 +163,7 @@ impl Ruler {
         let window = window_ms.start.max(0) as u64 * 1_000_000..window_ms.end.max(0) as u64 * 1_000_000;
         let deadline = search.started + CLUES_TIMEOUT;
         let failed = |cause: String| Clues { warnings: vec![cause], ..Clues::default() };
-        let queue = Queue { tenant: tenant.to_owned(), work: Work::Files };
+        let queue = Queue { tenant: tenant.to_owned(), work: Work::Clues };
         let clues = match timeout_at(deadline, self.scheduler.acquire(&queue)).await {
             Ok(_permit) => {
                 let time_left = deadline.saturating_duration_since(Instant::now());
@@ -172,7 +172,7 @@ impl Ruler {
                     Box::pin(find_clues(&self.data.read, &tenant, &search.subject, window, time_left));
                 Priority::Query.scope(query).await.unwrap_or_else(|error| failed(error.message))
             }
-            Err(_) => failed("the front is busy with the queries of rules".to_owned()),
+            Err(_) => failed("the front is busy with the clues of other alerts".to_owned()),
         };
         FoundClues { clues, range: encode_range(window_ms.start, window_ms.end) }
     }
