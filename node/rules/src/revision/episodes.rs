@@ -119,7 +119,8 @@ impl<B: History> Pass<'_, B> {
         let fired = self.fired_times(rule).await?;
         let is_missed = |Episode { labels, run, .. }: &Episode| {
             // Rows that are a moment late shift an episode by a step. A late alert needs every step, or it would resolve.
-            let is_late = state.alerts.get(labels).is_some_and(|alert| alert.late_ms.is_some());
+            let late_ms = state.alerts.get(labels).and_then(|alert| alert.late_ms.as_ref());
+            let is_late = late_ms.is_some_and(|late_ms| late_ms.start <= run.last_ms + offset_ms);
             let slack_ms = if is_late { 0 } else { step_ms };
             let near = run.last_ms - slack_ms..=run.last_ms + slack_ms;
             // `ALERTS` overwrites this label, which the alerts of a rule on `ALERTS` have.

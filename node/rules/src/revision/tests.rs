@@ -385,6 +385,13 @@ fn steps_of_a_downtime_await_the_backlog_before_they_count() {
 }
 
 #[test]
+fn late_alert_repeats_no_earlier_episode_that_was_a_step_short() {
+    let mut world = World::new(0, &[error(13, 0), error(14, 10), error(27, 24)]).run(60);
+    world.step(Fault::Failover);
+    assert_eq!(world.run(5).firing[&0], [13, 14, 51, 52, 53].into());
+}
+
+#[test]
 fn late_episode_fires_although_a_newer_one_has_fired() {
     assert_eq!(World::new(0, &[error(10, 30), error(20, 0)]).run(50).firing[&0], [20, 21, 40, 41, 42].into());
 }
