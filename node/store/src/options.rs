@@ -35,7 +35,7 @@ pub struct StoreOptions {
     /// The active memtable is flushed when it holds more request parts (one per request and shard) of logs and spans
     /// than this. Queries check every such part, so this bounds their cost when requests are small.
     pub memtable_parts_max: usize,
-    /// The active memtable is flushed when its oldest request part reaches this age.
+    /// The active memtable is flushed when its oldest request part reaches this age, or later if its points are read often.
     pub memtable_age_max: Duration,
     /// Appends are rejected when the disk has fewer free bytes than this.
     pub min_free_bytes: u64,

@@ -22,6 +22,9 @@ use crate::wal::file;
 /// memtable is flushed.
 const UNFLUSHED_WAL_FILES_MAX: u64 = 32;
 
+/// A memtable whose points are read often may get this many times older. Rules read at least the last 12.5 minutes.
+const POPULAR_AGE_FACTOR: u128 = 6;
+
 fn has_many_wal_files(state: &State) -> bool {
     state.wal_end.seq.saturating_sub(state.wal_floor) > UNFLUSHED_WAL_FILES_MAX
 }
@@ -32,15 +35,17 @@ impl Engine {
     pub(crate) fn is_flush_due(&self) -> bool {
         let now = self.env.clock.now_unix_nanos();
         let state = self.state.lock();
-        let age_max = self.options.memtable_age_max.as_nanos();
+        // A few records are fast enough to query without a flush.
+        let has_few_records = state.memtable.record_bytes() < self.options.memtable_bytes_max / 16;
+        let factor =
+            if has_few_records && state.memtable.has_popular_points() { POPULAR_AGE_FACTOR } else { 1 };
+        let age_max = factor * self.options.memtable_age_max.as_nanos();
         let is_old = state
             .memtable
             .since_unix_nano()
             .is_some_and(|since| u128::from(now.saturating_sub(since)) >= age_max);
         let makes_room = state.is_exhausted() && state.log.file_count() > 1 || has_many_wal_files(&state);
-        // Small memtables are fast enough to query without a flush.
-        let is_small = state.memtable.bytes() < self.options.memtable_bytes_max / 16;
-        let is_read_often = !is_small && state.memtable.is_read_often();
+        let is_read_often = !has_few_records && state.memtable.is_read_often();
         is_old || makes_room || is_read_often || !state.frozen.is_empty() || self.is_memtable_full(&state)
     }
 

@@ -37,6 +37,9 @@ const PART_OVERHEAD_BYTES: u64 = 256;
 /// A memtable is flushed early once queries have read each log record or span this many times on average.
 const READS_WORTH_A_FLUSH: u64 = 32;
 
+/// A memtable is kept for longer once its points have been scanned this often, as by a few hundred rules.
+const SCANS_WORTH_A_DELAY: u64 = 1000;
+
 /// The bounds of the size at which a memtable of log records and spans is flushed. Below the first, its segments would need two
 /// rounds of merges to become complete. At the second, they need none (`docs/design/storage.md`).
 const RECORD_FLUSH_BYTES_MIN: u64 = 48 << 20;
@@ -128,6 +131,8 @@ pub(crate) struct Bucket {
     head: RwLock<Head>,
     /// The memtable's [`Memtable::distribution_bytes`].
     distribution_bytes: Arc<AtomicU64>,
+    /// The number of scans that have read the head.
+    scans: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -226,6 +231,10 @@ impl Bucket {
         head.extend(&parts, needs_index);
         self.distribution_bytes.fetch_add(head.distribution_bytes() - before, Ordering::Relaxed);
         RwLockWriteGuard::downgrade(head)
+    }
+
+    pub(crate) fn count_scan(&self) {
+        self.scans.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns whether [`Bucket::head`] would return an indexed head without work. Never blocks.
@@ -403,10 +412,21 @@ impl Memtable {
         &self.rows_read
     }
 
-    /// Returns true if queries read this memtable often enough that a flush would save CPU overall.
+    /// Returns true if queries read the records of this memtable often enough that a flush would save CPU overall.
     pub(crate) fn is_read_often(&self) -> bool {
-        let rows: u64 = self.rows.values().sum();
-        self.rows_read.load(Ordering::Relaxed) > rows.saturating_mul(READS_WORTH_A_FLUSH)
+        self.rows_read.load(Ordering::Relaxed) > self.record_count().saturating_mul(READS_WORTH_A_FLUSH)
+    }
+
+    /// The part of [`Memtable::bytes`] that belongs to log records and spans.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        self.record_bytes
+    }
+
+    /// Returns true if a later flush would save CPU overall. Unlike records, a few points are cheaper to read from a head than
+    /// from a segment.
+    pub(crate) fn has_popular_points(&self) -> bool {
+        self.buckets.values().map(|bucket| bucket.scans.load(Ordering::Relaxed)).sum::<u64>()
+            >= SCANS_WORTH_A_DELAY
     }
 
     /// Returns the request body digests and shards that this memtable stores under a request id, in one signal

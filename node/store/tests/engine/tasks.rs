@@ -233,7 +233,7 @@ async fn a_frequently_read_memtable_is_flushed() {
     (world.options.background, world.options.memtable_bytes_max) = (true, 1 << 20);
     let store = world.open().await;
     while store.status().memtable_bytes < 100_000 {
-        let request = world.request();
+        let request = Request::sample(&world.random, Signal::Logs, 4, START..START + Window::NANOS);
         world.append(&store, &request).await;
     }
     assert_eq!(store.status().flushes, 0);
@@ -242,6 +242,27 @@ async fn a_frequently_read_memtable_is_flushed() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     world.check(&store.pin());
+}
+
+#[tokio::test(start_paused = true)]
+async fn frequently_read_points_stay_in_memory_for_half_an_hour() {
+    for (checks, expected) in [(1, [0, 1, 1]), (200, [0, 0, 1])] {
+        let mut world = World::new(16);
+        world.options.background = true;
+        let env = world.env();
+        let store = Store::open(env.clone(), world.options.clone()).await.unwrap();
+        let request = Request::sample(&world.random, Signal::Metrics, 20, START..START + Window::NANOS);
+        world.append(&store, &request).await;
+        (0..checks).for_each(|_| world.check(&store.pin()));
+        let mut flushes = Vec::new();
+        for minutes in [4, 29, 31] {
+            env.clock.set_offset_nanos(minutes * 60_000_000_000);
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            flushes.push(store.status().flushes);
+        }
+        assert_eq!(flushes, expected);
+        world.check(&store.pin());
+    }
 }
 
 #[cfg(target_os = "linux")]

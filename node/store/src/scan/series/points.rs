@@ -51,6 +51,7 @@ pub(crate) fn scan(
     select: &mut dyn SelectSeries,
     visit: &mut dyn FnMut(SeriesSamples<'_>) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
+    sources.buckets.iter().for_each(|pinned| pinned.bucket.count_scan());
     let points_max =
         bound("pass points", PASS_POINTS).min(sources.budget.memory_bytes_max() / 256).max(1) as u64;
     let mut shared_points_max = if sources.segments.iter().any(|segment| segment.is_tiered()) {
