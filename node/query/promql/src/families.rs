@@ -9,7 +9,7 @@ use oteld_columnar::series::NameWords;
 
 use super::labels::{LabelPredicate, Labels, METRIC_NAME, Matchers};
 use super::samples::Names;
-use super::translate::{NameFilter, is_untyped_prometheus};
+use super::translate::{is_untyped_prometheus, may_translate_to};
 
 /// Capacity of each map of [`Families`]. A full map is cleared.
 const CACHE_ENTRIES_MAX: usize = 1 << 15;
@@ -18,7 +18,7 @@ const CACHE_ENTRIES_MAX: usize = 1 << 15;
 pub(crate) struct Families<'a> {
     matchers: &'a Matchers,
     /// The names of which a matching series has one, as translated and as written. Empty if any name can match.
-    exact_names: Vec<NameFilter<'a>>,
+    exact_names: Vec<&'a str>,
     /// Translation keeps every word of a metric's name.
     pub(crate) name_words: NameWords,
     known: HashMap<(Arc<str>, Arc<str>, MetricKind, bool), Family>,
@@ -51,13 +51,13 @@ impl<'a> Families<'a> {
         exact_names.dedup();
         let words = exact_names.iter().fold(NameWords::default(), |words, name| words.with(name));
         let name_words = if exact_names.is_empty() { NameWords::ALL } else { words };
-        let exact_names = exact_names.into_iter().map(NameFilter::new).collect();
         Families { matchers, exact_names, name_words, known: HashMap::new(), by_address: HashMap::new() }
     }
 
     /// Returns whether a series name of `metric` matches. Most metrics are ruled out without translating their names.
     pub(crate) fn matches(&mut self, metric: &Arc<Metric>) -> bool {
-        (self.exact_names.is_empty() || self.exact_names.iter().any(|name| name.may_match(&metric.name)))
+        (self.exact_names.is_empty()
+            || self.exact_names.iter().any(|name| may_translate_to(&metric.name, name)))
             && self.of(metric).names.is_some()
     }
 

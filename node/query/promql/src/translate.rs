@@ -103,26 +103,11 @@ pub fn family_name(metric: &Metric) -> Option<String> {
     }
 }
 
-/// Rules out the metrics that cannot have a given series name, without translating them. [`family_name`] keeps every word.
-pub(super) struct NameFilter<'a> {
-    series_name: &'a str,
-    /// False for the letters and digits that the series name lacks.
-    may_occur: [bool; 256],
-}
-
-impl<'a> NameFilter<'a> {
-    pub(super) fn new(series_name: &'a str) -> Self {
-        let mut may_occur = std::array::from_fn(|byte| !(byte as u8).is_ascii_alphanumeric());
-        series_name.bytes().for_each(|byte| may_occur[usize::from(byte)] = true);
-        NameFilter { series_name, may_occur }
-    }
-
-    /// Runs for every metric of every segment in range. The first test usually fails within a few bytes.
-    pub(super) fn may_match(&self, metric_name: &str) -> bool {
-        let mut words = metric_name.rsplit(|character: char| !character.is_ascii_alphanumeric());
-        metric_name.bytes().all(|byte| self.may_occur[usize::from(byte)])
-            && words.all(|word| self.series_name.contains(word))
-    }
+/// Returns false if a metric cannot have a series name, without translating its name. [`family_name`] keeps every word.
+pub(super) fn may_translate_to(metric_name: &str, series_name: &str) -> bool {
+    metric_name
+        .rsplit(|character: char| !character.is_ascii_alphanumeric())
+        .all(|word| series_name.contains(word))
 }
 
 /// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote
