@@ -200,7 +200,6 @@ impl LeafRequest {
             Self::SpanMetrics(request) if !request.needs_whole_traces() => Partitioning::ByStore,
             Self::Compare(request) if !request.needs_whole_traces() => Partitioning::ByStore,
             Self::Samples(_)
-            | Self::SamplesBatch(_)
             | Self::Search(_)
             | Self::Traces(_)
             | Self::Names(_)
@@ -220,6 +219,8 @@ impl LeafRequest {
             | Self::DeletionPreview(_)
             | Self::Orphans(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
+            // Each partition would look up every selector, which is most of the work of small queries.
+            Self::SamplesBatch(_) => Partitioning::None,
             // Each set of shards would have its own vector index.
             Self::Similar(_) => Partitioning::None,
             // Each partition would index all links, or examine as many rows as the whole.
