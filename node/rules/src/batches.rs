@@ -7,6 +7,7 @@ use oteld_query::promql::translate::normalize_name;
 use oteld_query::promql::{LOOKBACK_MS, MatchOp, Matcher, Plan};
 
 use crate::erasure::calls_query;
+use crate::evaluate::Backend;
 use crate::group::{Language, Rule, RuleKey, RuleKind};
 use crate::series::ALERTS;
 use crate::state::GroupState;
@@ -36,14 +37,17 @@ pub(crate) struct Dependencies {
 }
 
 impl Dependencies {
-    /// Parses each expression, which can be slow.
-    pub(crate) fn new(rules: Vec<Rule>) -> Self {
-        let earliest = (0..rules.len()).map(|index| earliest_companion(&rules, index)).collect();
-        Dependencies { rules, earliest }
+    /// Parses each expression if the rules have changed.
+    pub(crate) async fn update(&mut self, backend: &impl Backend, rules: &[Rule]) {
+        if self.rules != rules {
+            let rules = rules.to_vec();
+            *self = backend.compute(move || Dependencies::new(rules)).await;
+        }
     }
 
-    pub(crate) fn is_of(&self, rules: &[Rule]) -> bool {
-        self.rules == rules
+    fn new(rules: Vec<Rule>) -> Self {
+        let earliest = (0..rules.len()).map(|index| earliest_companion(&rules, index)).collect();
+        Dependencies { rules, earliest }
     }
 
     /// Returns the consecutive batches of the rules with these `keys`. A rule that is new or has failed runs alone.
@@ -74,10 +78,11 @@ impl Dependencies {
 /// Returns the index after the last rule whose output `rules[index]` may read.
 fn earliest_companion(rules: &[Rule], index: usize) -> Option<usize> {
     let rule = &rules[index];
-    let selectors = plan(&rule.expression).filter(|_| rule.language == Language::PromQl)?.selectors();
     let has_queries = rule.labels.values().chain(rule.annotations.values()).any(|text| calls_query(text));
+    let selectors =
+        plan(&rule.expression).filter(|_| rule.language == Language::PromQl && !has_queries)?.selectors();
     let metrics: Option<Vec<_>> = selectors.iter().map(|of| metric_of(of).map(normalize_name)).collect();
-    let Some(metrics) = metrics.filter(|_| !has_queries) else { return Some(index) };
+    let Some(metrics) = metrics else { return Some(index) };
     let is_read = |earlier: &Rule| {
         let written = if earlier.kind == RuleKind::Alerting { ALERTS } else { &earlier.name };
         // A suffix selects a part of a histogram, or `ALERTS_FOR_STATE`.
@@ -112,7 +117,7 @@ mod tests {
             ("expr: 'job:x_count'", &[1, 2]),
             (r#"expr: '{"job:\x78"}'"#, &[1, 2]),
             (r#"expr: 'max({__name__=~"job.*"})'"#, &[1, 2]),
-            (r#"expr: other, annotations: {a: '{{ query "job:x" }}'}"#, &[1, 2]),
+            (r#"expr: other, annotations: {a: '{{ query "job:x" }}'}"#, &[1, 1, 1]),
             (r#"expr: 'rate({job="a"} |= "b" [5m])'"#, &[1, 1, 1]),
         ] {
             let rules =

@@ -12,6 +12,7 @@ use crate::expand::{Expander, Expansion};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
 use crate::health::{self, Check, Finding};
 use crate::lost_data::Resolutions;
+use crate::results::{self, Product, RuleResult};
 use crate::series::{self, Output};
 use crate::state::{GroupState, RuleState, is_outage};
 use crate::stopped_senders::SenderWatch;
@@ -21,8 +22,6 @@ const OUTAGE_TOLERANCE_MS: i64 = 3_600_000;
 
 /// The annotation with which an alert passes the warning of its query on to its receivers.
 const WARNING_ANNOTATION: &str = "oteld_warning";
-/// A warning quotes names that senders choose, and every alert has a copy.
-const WARNING_BYTES_MAX: usize = 512;
 
 /// An instant vector. A scalar is one sample without labels.
 pub type Vector = Vec<(Labels, Sample)>;
@@ -189,10 +188,7 @@ impl<B: Backend> Evaluator<B> {
         let tick = tick_at(time_ms);
         let mut incomplete = incomplete.clone();
 
-        if !self.dependencies.is_of(&group.rules) {
-            let rules = group.rules.clone();
-            self.dependencies = self.backend.compute(move || Dependencies::new(rules)).await;
-        }
+        self.dependencies.update(&self.backend, &group.rules).await;
 
         // Batches run in order, because a rule may read the output of an earlier one.
         let keyed = Vec::from_iter(group.keyed_rules());
@@ -200,21 +196,20 @@ impl<B: Backend> Evaluator<B> {
         let mut write_outage = None;
         for batch in self.dependencies.batches(&keyed, &previous) {
             let started_ms = self.backend.now_ms();
-            let last = tick_at(previous.time_ms);
-            let mut evaluated = Vec::with_capacity(batch.len());
-            let mut answers = self.query_together(batch, tick).await.into_iter();
+            let mut states = Vec::with_capacity(batch.len());
             for &(key, rule) in batch {
                 let state = previous.rules.remove(&key);
                 if let Some(state) = &state {
-                    self.recover_open_series(key, rule, state, last).await;
+                    self.recover_open_series(key, rule, state, tick_at(previous.time_ms)).await;
                 }
-                let mut state = state.unwrap_or_default();
+                states.push(state.unwrap_or_default());
+            }
+
+            let results = self.results(batch, &mut states, tick).await;
+            let mut evaluated = Vec::with_capacity(batch.len());
+            for ((&(key, rule), mut state), result) in batch.iter().zip(states).zip(results) {
                 let lacks_input = reads_any(rule, &incomplete);
-                let answer = answers.next();
-                let output = match rule.kind {
-                    RuleKind::Recording => self.record(rule, answer, &mut state.warning, tick).await,
-                    RuleKind::Alerting => self.alert(rule, answer, &mut state, tick, lacks_input).await,
-                };
+                let output = self.apply(rule, result, &mut state, tick, lacks_input).await;
                 if rule.for_ms > 0 && state.is_restoring(time_ms) {
                     self.open_series.entry(key).or_default().extend(series::as_pending(&state, time_ms));
                 }
@@ -255,70 +250,60 @@ impl<B: Backend> Evaluator<B> {
         }
         let output = match rule.kind {
             RuleKind::Alerting => series::of_alerts(state),
-            // Without a stale marker, a series still ends after the lookback period.
-            RuleKind::Recording => self.record(rule, None, &mut None, last).await.unwrap_or_default(),
+            RuleKind::Recording => {
+                let no_alerts = |_| BTreeSet::new();
+                match results::of_batch(&self.backend, &self.external, last, &[rule], no_alerts).await.pop() {
+                    Some(Ok(RuleResult { product: Product::Series(output), .. })) => output,
+                    // Without a stale marker, a series still ends after the lookback period.
+                    _ => Output::new(),
+                }
+            }
         };
         self.open_series.insert(key, output.into_keys().collect());
     }
 
-    /// Returns the answers for all rules of a batch, or none.
-    async fn query_together(&self, batch: &[(RuleKey, &Rule)], tick: Tick<'_>) -> Vec<Answer> {
-        if batch.len() == 1 {
-            return Vec::new();
-        }
-        let queries = batch.iter().map(|(_, rule)| Query::of(rule, tick.group, tick.query_ms));
-        self.backend.query_together(queries.collect()).await.unwrap_or_default()
-    }
-
-    /// Runs the query of a rule unless it has an `answer`, and replaces `warning`.
-    async fn query(
-        &self,
-        rule: &Rule,
-        answer: Option<Answer>,
-        warning: &mut Option<String>,
-        tick: Tick<'_>,
-    ) -> Result<Vector, QueryError> {
-        *warning = None;
-        let answer = match answer {
-            Some(answer) => answer,
-            None => self.backend.query(Query::of(rule, tick.group, tick.query_ms)).await?,
-        };
-        *warning = answer.warning;
-        if let Some(warning) = warning.as_mut().filter(|warning| warning.len() > WARNING_BYTES_MAX) {
-            warning.replace_range(warning.floor_char_boundary(WARNING_BYTES_MAX).., "...");
-        }
-        Ok(answer.vector)
-    }
-
-    async fn record(
-        &self,
-        rule: &Rule,
-        answer: Option<Answer>,
-        warning: &mut Option<String>,
-        tick: Tick<'_>,
-    ) -> Result<Output, QueryError> {
-        let result = self.query(rule, answer, warning, tick).await?;
-        let rule = rule.clone();
-        let limit = tick.group.limit;
-        self.backend.compute(move || series::recorded(&rule, limit, result)).await
-    }
-
-    async fn alert(
+    /// Returns the result of each rule of a batch, whose `states` are in the same order.
+    async fn results(
         &mut self,
+        batch: &[(RuleKey, &Rule)],
+        states: &mut [RuleState],
+        tick: Tick<'_>,
+    ) -> Vec<Result<RuleResult, QueryError>> {
+        let (_, rule) = batch[0];
+        // A check is no query, so it is alone in its batch.
+        let alerts = match Check::of(rule) {
+            Some(Check::SenderStopped) => {
+                self.senders.alerts(&self.backend, rule, &mut states[0], tick.time_ms).await
+            }
+            Some(check) => Ok(health::alerts(rule, self.backend.findings(check), tick.time_ms)),
+            None => {
+                let rules = Vec::from_iter(batch.iter().map(|(_, rule)| *rule));
+                let active =
+                    |index: usize| states[index].active().map(|(labels, _)| labels.clone()).collect();
+                return results::of_batch(&self.backend, &self.external, tick, &rules, active).await;
+            }
+        };
+        let product = alerts.map(|alerts| Product::Alerts(Expansion { alerts, omitted: 0 }));
+        vec![product.map(|product| RuleResult { product, warning: None })]
+    }
+
+    /// Advances the state of a rule, and returns the samples to store.
+    async fn apply(
+        &self,
         rule: &Rule,
-        answer: Option<Answer>,
+        mut result: Result<RuleResult, QueryError>,
         state: &mut RuleState,
         tick: Tick<'_>,
         lacks_input: bool,
     ) -> Result<Output, QueryError> {
-        let whole = |alerts| Expansion { alerts, omitted: 0 };
-        let current = match Check::of(rule) {
-            Some(Check::SenderStopped) => {
-                self.senders.alerts(&self.backend, rule, state, tick.time_ms).await.map(whole)
-            }
-            // These must fire while storage is down, and while the tenant has too many alerts.
-            Some(check) => Ok(whole(health::alerts(rule, self.backend.findings(check), tick.time_ms))),
-            None => self.current_alerts(rule, answer, state, tick).await,
+        state.warning = result.as_mut().ok().and_then(|result| result.warning.take());
+        let current = match result.map(|result| result.product) {
+            Ok(Product::Series(output)) => return Ok(output),
+            Err(error) if rule.kind == RuleKind::Recording => return Err(error),
+            // Checks must fire while storage is down, and while the tenant has too many alerts.
+            Ok(Product::Alerts(alerts)) if Check::of(rule).is_some() => Ok(alerts),
+            Ok(Product::Alerts(alerts)) => self.admit(rule, alerts, state, tick).await,
+            Err(error) => Err(error),
         };
         state.track_outage(lacks_input || current.as_ref().is_err_and(is_outage), tick.time_ms);
         let Expansion { alerts, omitted } = current?;
@@ -330,18 +315,14 @@ impl<B: Backend> Evaluator<B> {
         Ok(series::of_alerts(state))
     }
 
-    /// Returns the result of a rule's query as pending alerts.
-    async fn current_alerts(
+    /// Returns the pending alerts for which there is memory, with the times at which they became active before a restart.
+    async fn admit(
         &self,
         rule: &Rule,
-        answer: Option<Answer>,
-        state: &mut RuleState,
+        Expansion { mut alerts, mut omitted }: Expansion,
+        state: &RuleState,
         tick: Tick<'_>,
     ) -> Result<Expansion, QueryError> {
-        let result = self.query(rule, answer, &mut state.warning, tick).await?;
-        let active = state.active().map(|(labels, _)| labels.clone()).collect();
-        let expander = Expander { backend: &self.backend, external: &self.external, rule, tick };
-        let Expansion { mut alerts, mut omitted } = expander.alerts(result, active).await?;
         if let Some(warning) = &state.warning {
             alerts.values_mut().for_each(|alert| alert.annotations.set(WARNING_ANNOTATION, warning));
         }
@@ -392,21 +373,22 @@ impl<B: Backend> Evaluator<B> {
     /// Writes the outputs of rules, and stale markers for their series that have disappeared.
     async fn store(&mut self, outputs: &[(RuleKey, &Output)], time_ms: i64) -> Result<(), QueryError> {
         let mut samples = Vec::new();
+        let mut changed = Vec::new();
         for (key, output) in outputs {
             let open = self.open_series.entry(*key).or_default();
             // A millisecond earlier, so that a marker never hides the sample of another rule that continues the series.
             let marker = |labels: &Labels| (labels.clone(), time_ms - 1, series::stale_marker());
-            samples.extend(open.iter().filter(|labels| !output.contains_key(labels)).map(marker));
+            if !open.iter().eq(output.keys()) {
+                samples.extend(open.iter().filter(|labels| !output.contains_key(labels)).map(marker));
+                changed.push((*key, *output));
+            }
             samples.extend(output.iter().map(|(labels, sample)| (labels.clone(), time_ms, sample.clone())));
         }
         if !samples.is_empty() {
             self.backend.write(samples).await?;
         }
-        for (key, output) in outputs {
-            let open = self.open_series.entry(*key).or_default();
-            if !open.iter().eq(output.keys()) {
-                *open = output.keys().cloned().collect();
-            }
+        for (key, output) in changed {
+            self.open_series.insert(key, output.keys().cloned().collect());
         }
         Ok(())
     }

@@ -42,27 +42,23 @@ impl<B: Backend> Expander<'_, B> {
     /// Returns the labels of the alert of each sample.
     pub(crate) async fn labels(&self, result: Vector) -> Result<Vec<Labels>, QueryError> {
         let rule = self.rule.clone();
-        self.with_queries(move |context| labels(&rule, &result, context)).await
+        self.with_queries(move |context| labels(&rule, &result, context)).await?
     }
 
-    /// Returns as many alerts as the limits allow. Those that are `active` always remain, so that a storm resolves none.
-    pub(crate) async fn alerts(
-        &self,
-        result: Vector,
-        active: BTreeSet<Labels>,
-    ) -> Result<Expansion, QueryError> {
+    /// Returns the [`alerts`] of a result, none of which is active.
+    pub(crate) async fn alerts(&self, result: Vector) -> Result<Expansion, QueryError> {
         if result.is_empty() {
             return Ok(Expansion::default());
         }
         let rule = self.rule.clone();
-        let count_max = if self.tick.group.limit == 0 { usize::MAX } else { self.tick.group.limit };
-        self.with_queries(move |context| alerts(&rule, &result, &active, count_max, context)).await
+        let limit = self.tick.group.limit;
+        self.with_queries(move |context| alerts(&rule, &result, &BTreeSet::new(), limit, context)).await?
     }
 
     /// Repeats `expand` until its context has the results of all queries that it asks for.
-    async fn with_queries<T: Send + 'static>(
+    pub(crate) async fn with_queries<T: Send + 'static>(
         &self,
-        expand: impl Fn(&Context) -> Result<T, QueryError> + Send + Sync + 'static,
+        expand: impl Fn(&Context) -> T + Send + Sync + 'static,
     ) -> Result<T, QueryError> {
         let Expander { backend, rule, tick, .. } = self;
         let External { labels: external_labels, url: external_url } = self.external.clone();
@@ -99,7 +95,7 @@ impl<B: Backend> Expander<'_, B> {
                 context.queries.insert(text, result);
             }
             if context.queries.len() == known {
-                return expanded;
+                return Ok(expanded);
             }
         }
     }
@@ -115,13 +111,16 @@ fn labels(rule: &Rule, result: &Vector, context: &Context) -> Result<Vec<Labels>
     Ok(result.iter().map(of_sample).collect())
 }
 
-fn alerts(
+/// Returns as many alerts as their memory and the `limit` of their group allow. Those that are `active` always remain, so that
+/// a storm resolves none.
+pub(crate) fn alerts(
     rule: &Rule,
     result: &Vector,
     active: &BTreeSet<Labels>,
-    count_max: usize,
+    limit: usize,
     context: &Context,
 ) -> Result<Expansion, QueryError> {
+    let count_max = if limit == 0 { usize::MAX } else { limit };
     let templates = compile(&rule.annotations)?;
     let queried = QueriedAnnotations::of(rule, context.time_ms);
     let mut samples = Vec::from_iter(labels(rule, result, context)?.into_iter().zip(result));

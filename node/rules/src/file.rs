@@ -362,12 +362,16 @@ fn plan_logql(text: &str) -> Result<logql::MetricPlan, QueryError> {
 }
 
 fn check_traceql(text: &str) -> Result<(), QueryError> {
-    let limits = Limits::default();
-    match traceql::parse_metrics(text, limits.query_length_max)? {
-        MetricsQuery::Series { aggregations, .. } => aggregations.into_iter().try_for_each(|aggregation| {
-            let request = MetricsRequest::new(aggregation, Intervals::one(0..1));
-            LeafRequest::from(request).check_subqueries(&limits)
-        }),
+    let check = |request| LeafRequest::from(request).check_subqueries(&Limits::default());
+    traceql_requests(text)?.into_iter().try_for_each(check)
+}
+
+/// Returns the request of each aggregation in the TraceQL expression of a rule, for an arbitrary time.
+pub(crate) fn traceql_requests(text: &str) -> Result<Vec<MetricsRequest>, QueryError> {
+    match traceql::parse_metrics(text, Limits::default().query_length_max)? {
+        MetricsQuery::Series { aggregations, .. } => {
+            Ok(aggregations.into_iter().map(|of| MetricsRequest::new(of, Intervals::one(0..1))).collect())
+        }
         MetricsQuery::Compare(..) => Err(QueryError::bad("a rule cannot use compare()")),
     }
 }

@@ -13,6 +13,7 @@ mod group;
 mod schedule;
 mod batches;
 mod evaluate;
+mod results;
 mod expand;
 mod lost_data;
 mod stopped_senders;

@@ -21,11 +21,11 @@ pub(crate) fn stale_marker() -> Sample {
 }
 
 /// Returns the output of a recording rule in a group with this `limit`.
-pub(crate) fn recorded(rule: &Rule, limit: usize, result: Vector) -> Result<Output, QueryError> {
+pub(crate) fn recorded(rule: &Rule, limit: usize, result: &Vector) -> Result<Output, QueryError> {
     check_limit(limit, result.len())?;
     let mut output = Output::new();
     for (labels, sample) in result {
-        insert_unique(&mut output, recorded_labels(rule, labels), sample)?;
+        insert_unique(&mut output, recorded_labels(rule, labels.clone()), sample.clone())?;
     }
     Ok(output)
 }
@@ -69,22 +69,28 @@ pub(crate) fn of_alerts(state: &RuleState) -> Output {
 }
 
 pub(crate) fn of_alert(labels: &Labels, state: AlertState, active_at_ms: i64) -> [(Labels, Sample); 2] {
-    let sample = |more: &[(&str, &str)], value| {
-        (Labels::from_iter(more.iter().copied().chain(labels.iter())), Sample::Float(value))
-    };
+    let mut for_state = labels.clone();
+    for_state.set("__name__", FOR_STATE);
     [
-        sample(&[("__name__", ALERTS), ("alertstate", state.name())], 1.0),
-        sample(&[("__name__", FOR_STATE)], (active_at_ms / 1000) as f64),
+        (alerts_labels(labels, state), Sample::Float(1.0)),
+        (for_state, Sample::Float((active_at_ms / 1000) as f64)),
     ]
+}
+
+/// Returns the `ALERTS` series of an alert.
+fn alerts_labels(labels: &Labels, state: AlertState) -> Labels {
+    let mut series = labels.clone();
+    series.set("__name__", ALERTS);
+    series.set("alertstate", state.name());
+    series
 }
 
 /// Yields the `ALERTS` series that end because their alerts fired at `time_ms`.
 pub(crate) fn as_pending(state: &RuleState, time_ms: i64) -> impl Iterator<Item = Labels> {
-    let pending = [("__name__", ALERTS), ("alertstate", "pending")];
     state
         .active()
         .filter(move |(_, alert)| alert.fired_at_ms == Some(time_ms))
-        .map(move |(labels, _)| pending.into_iter().chain(labels.iter()).collect())
+        .map(|(labels, _)| alerts_labels(labels, AlertState::Pending))
 }
 
 /// Returns the PromQL selector of the input of [`restore`].

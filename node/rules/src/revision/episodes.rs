@@ -41,7 +41,7 @@ impl Run {
 impl<B: History> Pass<'_, B> {
     /// Returns the alerts to announce, and adds those that were announced to the history.
     pub(super) async fn find_episodes(
-        &self,
+        &mut self,
         rule: &Rule,
         state: &RuleState,
     ) -> Result<RuleRevision, QueryError> {
@@ -49,9 +49,7 @@ impl<B: History> Pass<'_, B> {
         let (mut episodes, mut errors) = self.missed_episodes(rule, state, self.steps).await?;
         // Earlier steps can have made an alert pending.
         if rule.for_ms > 0 && episodes.iter().any(|episode| episode.run.first_ms == start_ms) {
-            let floor_ms = state.revisable_from_ms(self.tick.time_ms).unwrap_or(0).max(rule.loaded_at_ms);
-            let first_ms = (floor_ms - self.tick.offset_ms()).max(start_ms - rule.for_ms - step_ms);
-            let steps = self.schedule.steps(first_ms, end_ms);
+            let steps = self.schedule.steps(self.floor_ms.max(start_ms - rule.for_ms - step_ms), end_ms);
             (episodes, errors) = self.missed_episodes(rule, state, steps).await?;
         }
 
@@ -90,7 +88,7 @@ impl<B: History> Pass<'_, B> {
 
     /// Returns the runs that end within the steps of this pass without a firing alert, and the errors of steps.
     async fn missed_episodes(
-        &self,
+        &mut self,
         rule: &Rule,
         state: &RuleState,
         steps: Timeline,
@@ -101,7 +99,9 @@ impl<B: History> Pass<'_, B> {
         for steps in chunks(steps) {
             let results = self.evaluate(rule, steps).await?;
             errors.extend(results.errors);
-            runs = self.backend.compute(move || extend_runs(runs, &results.series, step_ms)).await;
+            if !results.series.is_empty() {
+                runs = self.backend.compute(move || extend_runs(runs, &results.series, step_ms)).await;
+            }
         }
         let offset_ms = self.tick.offset_ms();
         let runs = runs
@@ -116,6 +116,14 @@ impl<B: History> Pass<'_, B> {
 
         let samples = runs.iter().map(|(series, run)| (series.clone(), run.last_sample.clone()));
         let labels = self.expander(rule).labels(samples.collect()).await?;
+        let episodes =
+            runs.into_iter().zip(labels).map(|((series, run), labels)| Episode { series, labels, run });
+        let mut episodes =
+            Vec::from_iter(episodes.filter(|of| !fired_in(state, &of.labels, of.run.last_ms + offset_ms)));
+        if episodes.is_empty() {
+            return Ok((episodes, errors));
+        }
+
         let fired = self.fired_times(rule).await?;
         let is_missed = |Episode { labels, run, .. }: &Episode| {
             // Rows that are a moment late shift an episode by a step. A late alert needs every step, or it would resolve.
@@ -129,11 +137,10 @@ impl<B: History> Pass<'_, B> {
             // All fronts may have stopped after writing `ALERTS`, and before saving the episode (PROTOCOL, N1).
             let last_ms = run.last_ms + offset_ms;
             let is_lost = Some(last_ms) < state.started_at_ms && self.backend.is_forgotten(labels, last_ms);
-            (is_lost || !is_stored) && !fired_in(state, labels, last_ms)
+            is_lost || !is_stored
         };
-        let episodes =
-            runs.into_iter().zip(labels).map(|((series, run), labels)| Episode { series, labels, run });
-        Ok((episodes.filter(is_missed).collect(), errors))
+        episodes.retain(is_missed);
+        Ok((episodes, errors))
     }
 
     /// Returns the query times at which each alert of a rule has fired, according to `ALERTS`.
@@ -170,7 +177,7 @@ impl<B: History> Pass<'_, B> {
     ) -> Result<BTreeMap<Labels, Alert>, QueryError> {
         let last = late.values().filter_map(|episodes| episodes.iter().max_by_key(|of| of.run.last_ms));
         let result = last.map(|episode| (episode.series.clone(), episode.run.last_sample.clone()));
-        let mut alerts = self.expander(rule).alerts(result.collect(), BTreeSet::new()).await?.alerts;
+        let mut alerts = self.expander(rule).alerts(result.collect()).await?.alerts;
         alerts.retain(|labels, _| late.contains_key(labels));
         let offset_ms = self.tick.offset_ms();
         for (labels, alert) in &mut alerts {

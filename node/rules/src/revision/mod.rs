@@ -12,12 +12,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use oteld_query::promql::{Labels, MARGIN_MS, MatchOp, Matcher, MatrixSeries, Sample, Timeline};
-use oteld_query::traceql::ast::MetricsQuery;
-use oteld_query::traceql::metrics::{Intervals, MetricsRequest};
-use oteld_query::traceql::parse_metrics;
 use oteld_query::{QueryError, QueryErrorKind};
 
+use crate::batches::Dependencies;
 use crate::evaluate::{Backend, External, Query, Tick};
+use crate::file::traceql_requests;
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
 use crate::schedule::Schedule;
 use crate::state::{Alert, GroupState, is_outage};
@@ -31,12 +30,12 @@ const STEPS_PER_QUERY: usize = 150;
 
 /// Access to the past of one tenant.
 pub trait History: Backend {
-    /// Same as [`Backend::query`] for each of the `steps`. Returns `None` if they need separate queries.
+    /// Same as [`Backend::query`] for each step of each query. Several queries must be PromQL. A result is `None` if its steps
+    /// need separate queries.
     fn query_steps(
         &self,
-        query: Query,
-        steps: Timeline,
-    ) -> impl Future<Output = Result<Option<Vec<MatrixSeries>>, QueryError>> + Send;
+        queries: Vec<(Query, Timeline)>,
+    ) -> impl Future<Output = Result<Vec<Option<Vec<MatrixSeries>>>, QueryError>> + Send;
 
     /// Returns stored samples, including stale markers.
     fn samples(
@@ -126,11 +125,29 @@ pub struct Reviser<B> {
     external: External,
     default_interval_ms: i64,
     backlogs: BTreeMap<RuleKey, Backlog>,
+    dependencies: Dependencies,
+}
+
+/// Rules that are revised together. Those that record one metric form a unit, because its series do not name their rule.
+type Unit<'a> = Vec<(RuleKey, &'a Rule)>;
+
+/// A unit that needs a revision.
+struct Due<'a> {
+    rules: Unit<'a>,
+    /// The earliest query time that the rules may revise.
+    floor_ms: i64,
+    steps: Timeline,
 }
 
 impl<B: History> Reviser<B> {
     pub fn new(backend: B, external: External, default_interval_ms: i64) -> Self {
-        Reviser { backend, external, default_interval_ms, backlogs: BTreeMap::new() }
+        Reviser {
+            backend,
+            external,
+            default_interval_ms,
+            backlogs: BTreeMap::new(),
+            dependencies: Dependencies::default(),
+        }
     }
 
     pub fn backend(&self) -> &B {
@@ -154,80 +171,126 @@ impl<B: History> Reviser<B> {
     ) -> Revision {
         let tick = Tick { time_ms: state.time_ms, query_ms: state.time_ms - offset_ms, group };
         let schedule = schedule.earlier_by(offset_ms);
-        let units = units(group);
-        self.backlogs.retain(|key, _| units.iter().any(|rules| rules[0].0 == *key));
+        let keyed = Vec::from_iter(group.keyed_rules());
+        let mut units = units(&keyed);
+        self.backlogs.retain(|key, _| units.contains_key(key));
+        self.dependencies.update(&self.backend, &group.rules).await;
         let mut revision = Revision::default();
-        for rules in units {
-            let (key, rule) = rules[0];
-            let Some(floor_ms) = floor_ms(&rules, state).map(|time_ms| time_ms - offset_ms) else { continue };
-            let backlog = self.backlogs.entry(key).or_default();
-            // A span can decide about a much earlier one of its trace, so its time does not tell which steps it changes.
-            if rule.language == Language::TraceQl && tick.query_ms - backlog.swept_ms >= REVISION_PAUSE_MS_MAX
-            {
-                backlog.swept_ms = tick.query_ms;
-                let expression = rule.expression.clone();
-                if self.backend.compute(move || reads_whole_traces(&expression)).await {
-                    backlog.from_ms = 0;
-                }
+        for batch in self.dependencies.batches(&keyed, state) {
+            let mut due = Vec::new();
+            for (key, _) in batch {
+                let Some(rules) = units.remove(key) else { continue };
+                due.extend(self.due(rules, state, tick, schedule).await);
             }
-            let start_ms = backlog.start_ms(rule.language, floor_ms, tick.query_ms);
-            // Results must outlive their rows, so a step leaves half of a short retention for the range of its query.
-            let retained_ms = i64::midpoint(self.backend.expired_ms(rule, group), tick.query_ms);
-            let oldest_ms = retained_ms.max(tick.query_ms - LATENESS_MS_MAX - MARGIN_MS);
-            let steps = schedule.steps(start_ms.max(oldest_ms), tick.query_ms);
-            if steps.steps() == 0 {
-                continue;
-            }
-
-            let pass = Pass { backend: &self.backend, external: &self.external, tick, schedule, steps };
-            let outcome = match rule.kind {
-                RuleKind::Alerting => pass.find_episodes(rule, &state.rules[&key]).await,
-                RuleKind::Recording => pass.correct(&Vec::from_iter(rules.iter().map(|of| of.1))).await,
-            };
-            match outcome {
-                Ok(mut found) => {
-                    for failed_ms in rules
-                        .iter()
-                        .filter_map(|(key, _)| state.rules[key].lasting_failure_ms(self.default_interval_ms))
-                    {
-                        backlog.add_reported(failed_ms.start - offset_ms);
-                        backlog.add_reported(failed_ms.end - offset_ms);
+            let mut first_results = self.first_results(&due, group).await.into_iter();
+            for unit in due {
+                let (key, rule) = unit.rules[0];
+                let mut pass = Pass {
+                    backend: &self.backend,
+                    external: &self.external,
+                    tick,
+                    schedule,
+                    floor_ms: unit.floor_ms,
+                    steps: unit.steps,
+                    first_result: first_results.next().flatten(),
+                };
+                let outcome = match rule.kind {
+                    RuleKind::Alerting => pass.find_episodes(rule, &state.rules[&key]).await,
+                    RuleKind::Recording => {
+                        pass.correct(&Vec::from_iter(unit.rules.iter().map(|of| of.1))).await
                     }
-                    backlog.report_once(&mut found.errors);
-                    // The next revision adds the late episodes to the history, and announces those that did not fit.
-                    let from_ms = found.late_from_ms.unwrap_or(tick.query_ms + 1);
-                    *backlog = Backlog { from_ms, changed_ms: None, floor_ms, has_failed: false, ..*backlog };
-                    revision.0.insert(key, found);
-                }
-                Err(error) if std::mem::replace(&mut backlog.has_failed, true) => {
-                    revision.0.entry(key).or_default().errors.insert(tick.query_ms, error.message);
-                }
-                Err(_) => {}
+                };
+                revision.0.extend(self.conclude(&unit, outcome, state, tick).map(|found| (key, found)));
             }
         }
         revision
     }
+
+    /// Returns the steps of a unit that need a revision, if there are any.
+    async fn due<'a>(
+        &mut self,
+        rules: Unit<'a>,
+        state: &GroupState,
+        tick: Tick<'_>,
+        schedule: Schedule,
+    ) -> Option<Due<'a>> {
+        let (key, rule) = rules[0];
+        let floor_ms = floor_ms(&rules, state)? - tick.offset_ms();
+        let backlog = self.backlogs.entry(key).or_default();
+        // A span can decide about a much earlier one of its trace, so its time does not tell which steps it changes.
+        if rule.language == Language::TraceQl && tick.query_ms - backlog.swept_ms >= REVISION_PAUSE_MS_MAX {
+            backlog.swept_ms = tick.query_ms;
+            let expression = rule.expression.clone();
+            if self.backend.compute(move || reads_whole_traces(&expression)).await {
+                backlog.from_ms = 0;
+            }
+        }
+        let start_ms = backlog.start_ms(rule.language, floor_ms, tick.query_ms);
+        // Results must outlive their rows, so a step leaves half of a short retention for the range of its query.
+        let retained_ms = i64::midpoint(self.backend.expired_ms(rule, tick.group), tick.query_ms);
+        let oldest_ms = retained_ms.max(tick.query_ms - LATENESS_MS_MAX - MARGIN_MS);
+        let steps = schedule.steps(start_ms.max(oldest_ms), tick.query_ms);
+        (steps.steps() > 0).then_some(Due { rules, floor_ms, steps })
+    }
+
+    /// Runs the first query of all units of a batch at once. Returns nothing if they must run separately.
+    async fn first_results(&self, due: &[Due<'_>], group: &Group) -> Vec<Option<Vec<MatrixSeries>>> {
+        if due.len() < 2 || due.iter().any(|unit| unit.steps.steps() > STEPS_PER_QUERY) {
+            return Vec::new();
+        }
+        let mut queries = Vec::with_capacity(due.len());
+        for Due { rules, steps, .. } in due {
+            queries.push((Query::of(rules[0].1, group, steps.end_ms), *steps));
+        }
+        self.backend.query_steps(queries).await.unwrap_or_default()
+    }
+
+    /// Updates the backlog of a unit, and returns what its state must learn.
+    fn conclude(
+        &mut self,
+        Due { rules, floor_ms, .. }: &Due<'_>,
+        outcome: Result<RuleRevision, QueryError>,
+        state: &GroupState,
+        tick: Tick<'_>,
+    ) -> Option<RuleRevision> {
+        let backlog = self.backlogs.entry(rules[0].0).or_default();
+        let mut found = match outcome {
+            Ok(found) => found,
+            Err(error) => {
+                let errors = [(tick.query_ms, error.message)].into();
+                let is_repeated = std::mem::replace(&mut backlog.has_failed, true);
+                return is_repeated.then(|| RuleRevision { errors, ..RuleRevision::default() });
+            }
+        };
+        for (key, _) in rules {
+            if let Some(failed_ms) = state.rules[key].lasting_failure_ms(self.default_interval_ms) {
+                backlog.add_reported(failed_ms.start - tick.offset_ms());
+                backlog.add_reported(failed_ms.end - tick.offset_ms());
+            }
+        }
+        backlog.report_once(&mut found.errors);
+        // The next revision adds the late episodes to the history, and announces those that did not fit.
+        let from_ms = found.late_from_ms.unwrap_or(tick.query_ms + 1);
+        *backlog = Backlog { from_ms, changed_ms: None, floor_ms: *floor_ms, has_failed: false, ..*backlog };
+        Some(found)
+    }
 }
 
 fn reads_whole_traces(expression: &str) -> bool {
-    let Ok(MetricsQuery::Series { aggregations, .. }) = parse_metrics(expression, usize::MAX) else {
-        return false;
-    };
-    aggregations.into_iter().any(|of| MetricsRequest::new(of, Intervals::one(0..1)).needs_whole_traces())
+    traceql_requests(expression)
+        .is_ok_and(|requests| requests.iter().any(|request| request.needs_whole_traces()))
 }
 
-/// Returns the rules in the units of their revision. Those that record one metric belong together, because its series do not
-/// name their rule.
-fn units(group: &Group) -> Vec<Vec<(RuleKey, &Rule)>> {
-    let mut units = Vec::<Vec<_>>::new();
+/// Returns the units by the key of their first rule.
+fn units<'a>(keyed: &[(RuleKey, &'a Rule)]) -> BTreeMap<RuleKey, Unit<'a>> {
+    let mut units = BTreeMap::<_, Unit<'_>>::new();
     let mut by_metric = BTreeMap::new();
-    for (key, rule) in group.keyed_rules() {
-        let index = match rule.kind {
-            RuleKind::Alerting => units.len(),
-            RuleKind::Recording => *by_metric.entry(&rule.name).or_insert(units.len()),
+    for &(key, rule) in keyed {
+        let first = match rule.kind {
+            RuleKind::Alerting => key,
+            RuleKind::Recording => *by_metric.entry(&rule.name).or_insert(key),
         };
-        units.resize_with(units.len().max(index + 1), Vec::new);
-        units[index].push((key, rule));
+        units.entry(first).or_default().push((key, rule));
     }
     units
 }
@@ -247,7 +310,11 @@ struct Pass<'a, B> {
     tick: Tick<'a>,
     /// The query times of the group.
     schedule: Schedule,
+    /// See [`Due::floor_ms`].
+    floor_ms: i64,
     steps: Timeline,
+    /// The result of the first call of [`Pass::evaluate`], if its batch has fetched it.
+    first_result: Option<Vec<MatrixSeries>>,
 }
 
 /// The results of a rule at several steps.
@@ -260,9 +327,18 @@ struct Results {
 
 impl<B: History> Pass<'_, B> {
     /// Fails if data is unavailable.
-    async fn evaluate(&self, rule: &Rule, steps: Timeline) -> Result<Results, QueryError> {
-        let query = |time_ms| Query::of(rule, self.tick.group, time_ms);
-        match self.backend.query_steps(query(steps.end_ms), steps).await {
+    async fn evaluate(&mut self, rule: &Rule, steps: Timeline) -> Result<Results, QueryError> {
+        let group = self.tick.group;
+        let query = |time_ms| Query::of(rule, group, time_ms);
+        let result = match self.first_result.take() {
+            None => self
+                .backend
+                .query_steps(vec![(query(steps.end_ms), steps)])
+                .await
+                .map(|mut all| all.remove(0)),
+            fetched => Ok(fetched),
+        };
+        match result {
             Ok(Some(series)) => return Ok(Results { series, ..Results::default() }),
             Err(error) if error.kind == QueryErrorKind::Unavailable => return Err(error),
             // The error may be that of one step, or a limit that each of them keeps.

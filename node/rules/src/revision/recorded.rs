@@ -26,7 +26,7 @@ struct Expected {
 
 impl<B: History> Pass<'_, B> {
     /// Writes the samples of `rules` that are missing or differ. All of them record the same metric.
-    pub(super) async fn correct(&self, rules: &[&Rule]) -> Result<RuleRevision, QueryError> {
+    pub(super) async fn correct(&mut self, rules: &[&Rule]) -> Result<RuleRevision, QueryError> {
         let Rule { name, labels, .. } = rules[0];
         let common =
             labels.iter().filter(|(name, value)| rules.iter().all(|of| of.labels.get(*name) == Some(value)));

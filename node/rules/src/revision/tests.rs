@@ -121,8 +121,30 @@ impl Backend for Shared {
 }
 
 impl History for Shared {
-    async fn query_steps(&self, _: Query, _: Timeline) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
-        Ok(None)
+    /// A single query runs step by step, so that the model checks both ways.
+    async fn query_steps(
+        &self,
+        queries: Vec<(Query, Timeline)>,
+    ) -> Result<Vec<Option<Vec<MatrixSeries>>>, QueryError> {
+        if queries.len() == 1 {
+            return Ok(vec![None]);
+        }
+        let mut results = Vec::new();
+        for (query, steps) in queries {
+            let mut series = BTreeMap::<Labels, Vec<(i64, f64)>>::new();
+            for time_ms in super::times(steps) {
+                for (labels, sample) in self.query(Query { time_ms, ..query.clone() }).await?.vector {
+                    series.entry(labels).or_default().push((time_ms, float_of(&sample)));
+                }
+            }
+            let series = series.into_iter().map(|(labels, samples)| MatrixSeries {
+                labels,
+                samples,
+                histograms: Vec::new(),
+            });
+            results.push(Some(series.collect()));
+        }
+        Ok(results)
     }
 
     async fn samples(

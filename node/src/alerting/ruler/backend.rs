@@ -35,24 +35,6 @@ use crate::tenancy::TenantView;
 
 const SAMPLES_PER_WRITE: usize = 5000;
 
-/// The time for which queries and templates have held their permits.
-#[derive(Clone, Default)]
-pub(super) struct BusyTime(Arc<Mutex<Duration>>);
-
-impl BusyTime {
-    /// Returns the time since the previous call.
-    pub(super) fn take(&self) -> Duration {
-        std::mem::take(&mut self.0.lock())
-    }
-
-    async fn measure<T>(&self, work: impl Future<Output = T>) -> T {
-        let started = Instant::now();
-        let outcome = work.await;
-        *self.0.lock() += started.elapsed();
-        outcome
-    }
-}
-
 /// Whether samples are those of an evaluation, or replace them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Written {
@@ -65,7 +47,8 @@ pub(super) struct GroupBackend {
     pub ruler: Arc<Ruler>,
     pub id: GroupId,
     queue: Queue,
-    busy: BusyTime,
+    /// The time for which queries and templates have held their permits.
+    busy: Mutex<Duration>,
 }
 
 impl Backend for GroupBackend {
@@ -87,8 +70,7 @@ impl Backend for GroupBackend {
 
     async fn query_together(&self, queries: Vec<Query>) -> Option<Vec<Answer>> {
         let view = &self.view(&queries.first()?.source_tenants);
-        // Nodes of the previous release lack the request.
-        if view.has_several() || !self.ruler.local.view.state().supports(Feature::AlertGuarantee) {
+        if !self.may_batch(view) {
             return None;
         }
         self.run_after_deletions(view, || self.promql(view, queries.clone())).await.ok()
@@ -138,7 +120,7 @@ impl Backend for GroupBackend {
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let permit = self.ruler.scheduler.acquire(&self.queue).await;
         let work = hold_until_work_ends(permit, Priority::Query.scope(async { self.blocking(work).await }));
-        self.busy.measure(work).await
+        self.measure(work).await
     }
 
     fn now_ms(&self) -> i64 {
@@ -156,8 +138,20 @@ impl GroupBackend {
         self.ruler.receive.tenants.scheduled_query_priority(&Tenant::new(&self.id.tenant))
     }
 
-    pub(super) fn new(ruler: Arc<Ruler>, id: GroupId, work: Work, busy: BusyTime) -> Self {
-        GroupBackend { ruler, queue: Queue { tenant: id.tenant.clone(), work }, id, busy }
+    pub(super) fn new(ruler: Arc<Ruler>, id: GroupId, work: Work) -> Self {
+        GroupBackend { ruler, queue: Queue { tenant: id.tenant.clone(), work }, id, busy: Mutex::default() }
+    }
+
+    /// Returns the busy time since the previous call.
+    pub(super) fn take_busy_time(&self) -> Duration {
+        std::mem::take(&mut self.busy.lock())
+    }
+
+    async fn measure<T>(&self, work: impl Future<Output = T>) -> T {
+        let started = Instant::now();
+        let outcome = work.await;
+        *self.busy.lock() += started.elapsed();
+        outcome
     }
 
     /// Returns the view of `source_tenants`, or of the group's tenant if there are none.
@@ -165,6 +159,11 @@ impl GroupBackend {
         let mut tenants = BTreeSet::from_iter(source_tenants.iter().map(|name| Tenant::new(name)));
         tenants.extend(tenants.is_empty().then(|| Tenant::new(&self.id.tenant)));
         TenantView::new(tenants, &Restriction::default())
+    }
+
+    /// Returns whether the PromQL queries of a view can share a request, which nodes of the previous release lack.
+    pub(super) fn may_batch(&self, view: &TenantView) -> bool {
+        !view.has_several() && self.ruler.local.view.state().supports(Feature::AlertGuarantee)
     }
 
     /// Runs a query in its turn, with its priority and timeout.
@@ -175,7 +174,7 @@ impl GroupBackend {
         let query = Box::pin(query);
         let permit = self.ruler.scheduler.acquire(&self.queue).await;
         let query = hold_until_work_ends(permit, self.query_priority().scope(query));
-        self.busy.measure(QueryDeadline::after(self.ruler.data.read.limits.timeout_ms).wait(query)).await?
+        self.measure(QueryDeadline::after(self.ruler.data.read.limits.timeout_ms).wait(query)).await?
     }
 
     /// Runs a query, and once more if rows of its tenants were deleted meanwhile. No companion would cover the text of these
@@ -206,9 +205,8 @@ impl GroupBackend {
         samples: Vec<(Labels, i64, Sample)>,
         written: Written,
     ) -> Result<(), QueryError> {
-        let encode = move || Vec::from_iter(samples.chunks(SAMPLES_PER_WRITE).map(samples::encode));
-        for message in self.blocking(encode).await {
-            self.remote_write(message, written).await?;
+        for chunk in samples.chunks(SAMPLES_PER_WRITE) {
+            self.remote_write(samples::encode(chunk), written).await?;
         }
         Ok(())
     }

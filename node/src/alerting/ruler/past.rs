@@ -17,19 +17,19 @@ use crate::tenancy::TenantView;
 impl History for GroupBackend {
     async fn query_steps(
         &self,
-        query: Query,
-        steps: Timeline,
-    ) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
-        let view = &self.view(&query.source_tenants);
-        match query.language {
-            Language::PromQl => {
-                self.run_after_deletions(view, || self.promql_steps(view, query.clone(), steps)).await
+        queries: Vec<(Query, Timeline)>,
+    ) -> Result<Vec<Option<Vec<MatrixSeries>>>, QueryError> {
+        let (first, steps) = &queries[0];
+        let view = &self.view(&first.source_tenants);
+        match first.language {
+            Language::PromQl if queries.len() == 1 || self.may_batch(view) => {
+                self.run_after_deletions(view, || self.promql_steps(view, queries.clone())).await
             }
-            Language::LogQl => {
-                self.run_after_deletions(view, || self.logql_steps(view, query.clone(), steps)).await
-            }
-            // Its intervals cannot overlap.
-            Language::TraceQl => Ok(None),
+            Language::LogQl => Ok(vec![
+                self.run_after_deletions(view, || self.logql_steps(view, first.clone(), *steps)).await?,
+            ]),
+            // The intervals of TraceQL cannot overlap.
+            Language::PromQl | Language::TraceQl => Ok(vec![None; queries.len()]),
         }
     }
 
@@ -92,18 +92,22 @@ impl GroupBackend {
     async fn promql_steps(
         &self,
         view: &TenantView,
-        Query { text, lookback_ms, .. }: Query,
-        steps: Timeline,
-    ) -> Result<Option<Vec<MatrixSeries>>, QueryError> {
+        queries: Vec<(Query, Timeline)>,
+    ) -> Result<Vec<Option<Vec<MatrixSeries>>>, QueryError> {
         let read = &self.ruler.data.read;
         let limits = read.limits.clone();
-        let plan = self.blocking(move || Plan::range(&text, steps, lookback_ms, &limits)).await?;
-        if plan.is_range_dependent() {
-            return Ok(None);
-        }
-        let series =
-            |output: QueryOutput, _| Ok(if output.is_range_dependent { None } else { matrix(output) });
-        execute::promql::execute(read, view, LeafOptions::default(), plan, series).await
+        let plan =
+            move |(query, steps): (Query, _)| Plan::range(&query.text, steps, query.lookback_ms, &limits);
+        let plans: Vec<_> =
+            self.blocking(move || queries.into_iter().map(plan).collect::<Result<_, _>>()).await?;
+        let dependent = Vec::from_iter(plans.iter().map(Plan::is_range_dependent));
+        let series = move |outputs: Vec<QueryOutput>, _| {
+            let series = |(output, is_dependent): (QueryOutput, bool)| {
+                if is_dependent || output.is_range_dependent { None } else { matrix(output) }
+            };
+            Ok(outputs.into_iter().zip(dependent).map(series).collect())
+        };
+        execute::promql::execute_together(read, view, LeafOptions::default(), plans, series).await
     }
 
     async fn logql_steps(

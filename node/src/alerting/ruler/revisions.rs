@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
 use super::Ruler;
-use super::backend::{BusyTime, GroupBackend};
+use super::backend::GroupBackend;
 use super::catalog::GroupId;
 use super::scheduler::Work;
 use super::states::Snapshot;
@@ -20,8 +20,8 @@ use crate::read::execute::change_feed::ChangeFeed;
 
 /// It is also the unit of the revision numbers of samples, so each revision of a step gets a greater one.
 pub(super) const PAUSE_MIN: Duration = Duration::from_secs(5);
-/// The revisions of a group may take this share of the time that its evaluations take.
-const EVALUATION_SHARE: f64 = 0.15;
+/// Revisions that are not prompt wait for this many evaluations. One costs about as much as two of those.
+const PAUSE_INTERVALS: i64 = 15;
 /// Revisions are prompt while those of all groups take less than this share of a core, as with a few dozen rules.
 const CORE_SHARE: f64 = 0.005;
 /// The most of that share that a front saves up.
@@ -42,8 +42,8 @@ impl Credit {
         Credit { left: CREDIT_MAX, updated: Instant::now() }
     }
 
-    /// Returns the pause after a revision that took `cost`. The evaluations of its group use the share `load` of a core.
-    fn pause_after(&mut self, cost: Duration, load: f64) -> Duration {
+    /// Returns the pause after a revision that took `cost`, of a group with this interval.
+    fn pause_after(&mut self, cost: Duration, interval_ms: i64) -> Duration {
         let elapsed = std::mem::replace(&mut self.updated, Instant::now()).elapsed();
         self.left = CREDIT_MAX.min(self.left + elapsed.mul_f64(CORE_SHARE));
         let is_covered = cost <= self.left;
@@ -51,9 +51,7 @@ impl Credit {
         if is_covered {
             return PAUSE_MIN;
         }
-        let seconds =
-            (cost.as_secs_f64() / (EVALUATION_SHARE * load)).min(REVISION_PAUSE_MS_MAX as f64 / 1e3);
-        Duration::from_secs_f64(seconds).max(PAUSE_MIN)
+        Duration::from_millis(REVISION_PAUSE_MS_MAX.min(PAUSE_INTERVALS * interval_ms) as u64).max(PAUSE_MIN)
     }
 }
 
@@ -62,27 +60,18 @@ pub(super) struct RevisionTask {
     id: GroupId,
     reviser: Reviser<GroupBackend>,
     feeds: BTreeMap<Signal, ChangeFeed>,
-    busy: BusyTime,
 }
 
 impl RevisionTask {
     pub(super) fn new(ruler: Arc<Ruler>, id: GroupId) -> Self {
-        let busy = BusyTime::default();
-        let backend = GroupBackend::new(ruler.clone(), id.clone(), Work::Revision, busy.clone());
+        let backend = GroupBackend::new(ruler.clone(), id.clone(), Work::Revision);
         let reviser = Reviser::new(backend, ruler.external.clone(), ruler.config.interval.as_millis() as i64);
-        RevisionTask { ruler, id, reviser, feeds: BTreeMap::new(), busy }
+        RevisionTask { ruler, id, reviser, feeds: BTreeMap::new() }
     }
 
-    /// Runs forever. Evaluations hold `turn` while they compute the next state, and add to `evaluating`.
-    pub(super) async fn run(
-        mut self,
-        definition: watch::Receiver<Arc<Group>>,
-        turn: &Mutex<()>,
-        evaluating: &BusyTime,
-    ) {
+    /// Runs forever. Evaluations hold `turn` while they compute the next state.
+    pub(super) async fn run(mut self, definition: watch::Receiver<Arc<Group>>, turn: &Mutex<()>) {
         let ruler = self.ruler.clone();
-        let started = Instant::now();
-        let mut evaluated = Duration::ZERO;
         let mut pause = PAUSE_MIN;
         let mut renewal = None;
         loop {
@@ -98,12 +87,13 @@ impl RevisionTask {
             let revision =
                 self.reviser.revise(&group, &snapshot.state, schedule, ruler.offset_ms(&group)).await;
 
-            evaluated += evaluating.take();
-            let load = evaluated.div_duration_f64(started.elapsed());
-            pause = ruler.revision_credit.lock().pause_after(self.busy.take(), load);
+            let interval_ms = ruler.interval_ms(&group);
+            pause = ruler
+                .revision_credit
+                .lock()
+                .pause_after(self.reviser.backend().take_busy_time(), interval_ms);
             pause = shortened(pause, renewal);
-            let grace =
-                Duration::from_millis(HOLD_MS_MIN.max(HOLD_INTERVALS * ruler.interval_ms(&group)) as u64);
+            let grace = Duration::from_millis(HOLD_MS_MIN.max(HOLD_INTERVALS * interval_ms) as u64);
             let _turn = turn.lock().await;
             if self.apply(revision, (pause + grace).as_millis() as i64) {
                 renewal = Some(Instant::now() + pause + grace * 2 / 3);
@@ -176,10 +166,10 @@ mod tests {
     async fn revisions_are_prompt_until_they_exhaust_the_credit() {
         let mut credit = Credit::new();
         let mut seconds =
-            |cost_ms, load| credit.pause_after(Duration::from_millis(cost_ms), load).as_secs_f64().round();
-        assert_eq!([seconds(9990, 0.0005), seconds(30, 0.0005), seconds(30, 0.0)], [5.0, 400.0, 900.0]);
+            |cost_ms, interval_ms| credit.pause_after(Duration::from_millis(cost_ms), interval_ms).as_secs();
+        assert_eq!([seconds(9990, 20_000), seconds(30, 20_000), seconds(30, 300_000)], [5, 300, 900]);
         sleep(Duration::from_secs(7)).await;
-        assert_eq!([seconds(30, 0.0005), seconds(30, 0.0005)], [5.0, 400.0]);
+        assert_eq!([seconds(30, 20_000), seconds(30, 20_000)], [5, 300]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::Ruler;
-use super::backend::{BusyTime, GroupBackend};
+use super::backend::GroupBackend;
 use super::catalog::{Catalog, GroupId};
 use super::revisions::RevisionTask;
 use super::scheduler::Work;
@@ -50,12 +50,7 @@ impl Ruler {
                 for (id, group) in &catalog.groups {
                     let task = tasks.entry(id.clone()).or_insert_with(|| {
                         let (sender, definition) = watch::channel(group.clone());
-                        let task = GroupTask {
-                            ruler: self.clone(),
-                            id: id.clone(),
-                            evaluator: None,
-                            busy: BusyTime::default(),
-                        };
+                        let task = GroupTask { ruler: self.clone(), id: id.clone(), evaluator: None };
                         self.env.tasks.spawn(stop.clone().run_until_cancelled_owned(task.run(definition)));
                         sender
                     });
@@ -114,7 +109,6 @@ struct GroupTask {
     id: GroupId,
     /// Set while this front is the one that evaluated the group last.
     evaluator: Option<Evaluator<GroupBackend>>,
-    busy: BusyTime,
 }
 
 impl GroupTask {
@@ -125,9 +119,7 @@ impl GroupTask {
             return;
         }
         let turn = Mutex::new(());
-        let busy = self.busy.clone();
-        let revisions =
-            RevisionTask::new(ruler.clone(), self.id.clone()).run(definition.clone(), &turn, &busy);
+        let revisions = RevisionTask::new(ruler.clone(), self.id.clone()).run(definition.clone(), &turn);
         tokio::select! {
             biased;
             () = self.evaluate_until_deleted(definition.clone(), &turn) => {}
@@ -196,7 +188,7 @@ impl GroupTask {
         }
         let evaluator = self.evaluator.get_or_insert_with(|| {
             let work = if id.file.starts_with(CONSOLE_FILE_PREFIX) { Work::Console } else { Work::Files };
-            let backend = GroupBackend::new(ruler.clone(), id.clone(), work, self.busy.clone());
+            let backend = GroupBackend::new(ruler.clone(), id.clone(), work);
             Evaluator::new(backend, ruler.external.clone(), ruler.config.query_offset.as_millis() as i64)
         });
         let _pin = ruler.local.view.pin_tombstones();

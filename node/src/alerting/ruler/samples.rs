@@ -2,7 +2,7 @@
 //! migration.
 
 use oteld_query::promql::{BucketCounts, Labels, NativeHistogram, Sample};
-use prost::encoding::{bytes, double, int64, sint32, string, uint32};
+use prost::encoding::{WireType, double, encode_key, encode_varint, int64, sint32, uint32};
 
 /// `prometheus.Histogram.ResetHint.GAUGE`.
 const GAUGE_HINT: u32 = 3;
@@ -14,8 +14,8 @@ pub(super) fn encode(samples: &[(Labels, i64, Sample)]) -> Vec<u8> {
         nested(1, &mut request, |series| {
             for (name, value) in labels.iter() {
                 nested(1, series, |label| {
-                    string::encode(1, &name.to_owned(), label);
-                    string::encode(2, &value.to_owned(), label);
+                    nested(1, label, |text| text.extend_from_slice(name.as_bytes()));
+                    nested(2, label, |text| text.extend_from_slice(value.as_bytes()));
                 });
             }
             match sample {
@@ -59,10 +59,21 @@ fn buckets(spans_field: u32, counts_field: u32, buckets: &BucketCounts, out: &mu
     double::encode_packed(counts_field, &Vec::from_iter(buckets.counts()), out);
 }
 
+/// Appends a field with the length of what `fill` appends.
 fn nested(field: u32, out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
-    let mut message = Vec::new();
-    fill(&mut message);
-    bytes::encode(field, &message, out);
+    encode_key(field, WireType::LengthDelimited, out);
+    // Most lengths take one byte.
+    let length_at = out.len();
+    out.push(0);
+    fill(out);
+    match out.len() - length_at - 1 {
+        length @ ..0x80 => out[length_at] = length as u8,
+        length => {
+            let mut varint = Vec::new();
+            encode_varint(length as u64, &mut varint);
+            out.splice(length_at..=length_at, varint);
+        }
+    }
 }
 
 #[cfg(test)]
