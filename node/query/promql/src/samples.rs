@@ -173,7 +173,7 @@ pub(crate) fn is_counter(kind: MetricKind, part: Part) -> bool {
 #[inline]
 fn describe(series: &mut LeafSeries, lane: &Lane<'_>, part: Part, windows: &Windows) {
     series.is_counter = is_counter(lane.points.series.metric.kind, part);
-    if series.is_counter {
+    if series.is_counter || part == Part::Value {
         series.births.extend(lane.births.iter().filter(|birth_ms| **birth_ms >= windows.start_ms()));
     }
     series.is_signed = part == Part::Sum && signed_sums::is_signed(series, lane);

@@ -16,7 +16,8 @@ use oteld_query_foundation::QueryError;
 use serde::{Deserialize, Serialize};
 
 use super::instants::millis;
-use super::neighbours::Reading;
+use super::neighbours::{NEIGHBOURS, Reading};
+use super::runs::SIMULTANEOUS_MS;
 use super::{MARGIN_MS, is_monotonic};
 use crate::labels::{METRIC_NAME, Matcher};
 use crate::merge::Samples;
@@ -49,12 +50,19 @@ pub(super) fn without_repeats<'a>(
     let is_end =
         |time: u64| found.times_unix_nano.binary_search_by_key(&millis(time), |end| millis(*end)).is_ok();
     let mut kept = Vec::with_capacity(starts.len());
+    let mut end = 0;
     for rows in by_start.chunk_by(|a, b| starts[*a] == starts[*b]) {
         cancellation_point();
         let last = rows[rows.len() - 1];
+        let earlier = by_start[..end].iter().rev().take(NEIGHBOURS);
+        end += rows.len();
+        let mut neighbours = earlier.chain(by_start[end..].iter().take(NEIGHBOURS));
         // Senders whose start time never changes send ordinary deltas. A real interval adjoins its neighbours.
-        let is_repeated = rows.windows(2).all(|pair| extends(found, pair[0], pair[1]))
-            && (is_end(starts[last]) || is_start(found.times_unix_nano[last]));
+        let is_repeated = rows.len() > 1
+            && rows.windows(2).all(|pair| extends(found, pair[0], pair[1]))
+            && (is_end(starts[last])
+                || is_start(found.times_unix_nano[last])
+                || neighbours.any(|other| is_on_schedule(found, rows, *other)));
         kept.extend_from_slice(if is_repeated { &rows[rows.len() - 1..] } else { rows });
     }
     kept.sort_unstable();
@@ -72,6 +80,19 @@ fn extends(found: &SeriesSamples<'_>, earlier: usize, later: usize) -> bool {
                 .is_some_and(|start_ms| start_ms < from.time_ms && to.time_ms - start_ms < MARGIN_MS)
             && (to.count >= from.count || !is_monotonic(found.series.metric.kind))
     })
+}
+
+/// Returns whether `rows`, which have one start time, are whole export intervals away from the ordinary delta at `other`. Behind
+/// gateways, the deltas that adjoin them can be in other streams. A restart would have shifted the times of the exports.
+fn is_on_schedule(found: &SeriesSamples<'_>, rows: &[usize], other: usize) -> bool {
+    let span = |row: usize| millis(found.start_times_unix_nano[row])..millis(found.times_unix_nano[row]);
+    let first = span(rows[0]);
+    let other = span(other);
+    let interval_ms = first.end - first.start;
+    let gap_ms = (first.start - other.end).max(other.start - span(rows[rows.len() - 1]).end);
+    (other.end - other.start - interval_ms).abs() < SIMULTANEOUS_MS
+        && (0..MARGIN_MS).contains(&gap_ms)
+        && (gap_ms + SIMULTANEOUS_MS) % interval_ms < 2 * SIMULTANEOUS_MS
 }
 
 /// The points of a delta series as they were sent, without the stale markers.

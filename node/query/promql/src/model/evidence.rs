@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use super::instants::millis;
 use super::neighbours::Reading;
 use super::newcomers::{Newcomer, metric_hash, process_hash, resource_hash, stream_hash};
-use super::resets::{is_from_sdk, may_be_old_total};
+use super::resets::{SDK_INTERVAL_MS, is_from_sdk, may_be_old_total};
 use super::runs::SIMULTANEOUS_MS;
-use super::{MARGIN_NANOS, is_cumulative_counter};
+use super::{MARGIN_NANOS, is_cumulative, is_cumulative_counter};
 use crate::Windows;
 use crate::translate::has_own_instance;
 
@@ -150,9 +150,9 @@ impl Evidence {
         let time = newcomer.time_unix_nano;
         let export = time.saturating_sub(SLOW_EXPORT_NANOS)..time.saturating_add(SLOW_EXPORT_NANOS);
         let Some(so_far) = found.within(&(time.saturating_sub(LOOKBACK_NANOS)..export.end)) else { return };
-        // Only the counters of an SDK wait for their first event.
+        // Only the counters of an SDK are known to wait for their first event.
         if !is_cumulative_counter(found.series.metric.kind) || !is_from_sdk(found.series) {
-            self.accompanied.insert(*newcomer);
+            self.accompanied.extend((!is_new_instrument(found, time)).then_some(*newcomer));
             return;
         }
         if stream_hash(found.series) == newcomer.stream {
@@ -467,6 +467,20 @@ fn slow_export(found: &SeriesSamples<'_>, start_unix_nano: u64, time_unix_nano: 
     let before = times.next().unwrap_or(start_unix_nano);
     ((time_unix_nano - previous).abs_diff(previous.saturating_sub(before)) <= EXPORT_NANOS)
         .then_some(previous)
+}
+
+/// Returns whether an SDK created the instrument of a series just before the export at `time_unix_nano`.
+fn is_new_instrument(found: &SeriesSamples<'_>, time_unix_nano: u64) -> bool {
+    let near = time_unix_nano.saturating_sub(LOOKBACK_NANOS)..time_unix_nano.saturating_add(MARGIN_NANOS);
+    let Some(points) = found.within(&near) else { return false };
+    let starts = points.start_times_unix_nano;
+    let age_ms = millis(time_unix_nano) - millis(starts[0]);
+    // The start time of a gauge or a delta can be that of the previous export, and is then not repeated.
+    let is_fixed = is_cumulative(found.series.metric.kind) || starts.get(1) == Some(&starts[0]);
+    is_from_sdk(found.series)
+        && is_fixed
+        && starts[0] < points.times_unix_nano[0]
+        && (0..=SDK_INTERVAL_MS).contains(&age_ms)
 }
 
 /// Returns whether a deletion may have removed the points just before a newcomer.

@@ -13,7 +13,8 @@ use super::instants::millis;
 use super::resets::is_receiver;
 use super::runs::SIMULTANEOUS_MS;
 use super::streams::{
-    ID_LABEL, PID_LABEL, Reconciliation, SITE_LABELS, VERSION_LABEL, have_different_values, overlap,
+    ID_LABEL, PID_LABEL, Reconciliation, SITE_LABELS, VERSION_LABEL, are_consecutive, have_different_values,
+    overlap,
 };
 use super::writers::Extent;
 use crate::labels::Labels;
@@ -68,6 +69,37 @@ pub(super) fn merge_senders(
             for of_scope in by_scope.values() {
                 merge_sender(series, of_scope, sources, found, memory)?;
             }
+        }
+    }
+    Ok(())
+}
+
+/// Gives the consecutive processes of an instance the labels that only some Collectors add. A short range can have just one stream
+/// of each, and they would be one series or two by chance.
+pub(super) fn complete_labels(
+    series: &mut [LeafSeries],
+    group: &[usize],
+    sources: &[Labels],
+    found: &mut Reconciliation,
+    memory: &mut MemoryReservation<'_>,
+) -> Result<(), QueryError> {
+    let mut by_version = BTreeMap::<&str, Vec<usize>>::new();
+    for &index in group {
+        let source = &sources[series[index].source as usize];
+        if !source.get(ID_LABEL).is_empty() {
+            by_version.entry(source.get(VERSION_LABEL)).or_default().push(index);
+        }
+    }
+    for same in by_version.values() {
+        let labels = &series[with_most_labels(series, same)].labels;
+        if same.iter().any(|index| series[*index].labels != *labels)
+            && have_compatible_labels(series, same)
+            && are_consecutive(series, same, sources)
+        {
+            let labels = labels.clone();
+            memory.add(same.len() * labels.shallow_bytes())?;
+            same.iter().for_each(|index| series[*index].labels = labels.clone());
+            found.is_range_dependent = true;
         }
     }
     Ok(())
@@ -313,17 +345,20 @@ fn drop_repeated_deltas(series: &mut [LeafSeries], switches: &[Switch]) {
     }
 }
 
+/// Returns the index of the series of a group that has the most labels.
+fn with_most_labels(series: &[LeafSeries], group: &[usize]) -> usize {
+    let rank =
+        |index: &usize| (series[*index].labels.iter().count(), &series[*index].labels, series[*index].stream);
+    group.iter().copied().max_by_key(rank).expect("a group has series")
+}
+
 /// Makes all series of a group parts of the stream that has the most labels.
 fn unify(
     series: &mut [LeafSeries],
     group: &[usize],
     memory: &mut MemoryReservation<'_>,
 ) -> Result<(), QueryError> {
-    let rank = |index: &&usize| {
-        (series[**index].labels.iter().count(), &series[**index].labels, series[**index].stream)
-    };
-    let LeafSeries { labels, stream, source, .. } =
-        &series[*group.iter().max_by_key(rank).expect("a group has series")];
+    let LeafSeries { labels, stream, source, .. } = &series[with_most_labels(series, group)];
     let labels = labels.clone();
     let stream = *stream;
     let source = *source;

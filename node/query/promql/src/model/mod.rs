@@ -135,8 +135,20 @@ pub(crate) fn each_lane(
         return context.within(range).map_or(Ok(()), |points| visit(&Lane { points, context, ..lane }));
     }
     let starts = found.start_times_unix_nano;
-    if kind == MetricKind::Gauge && !may_have_fixed_starts(found) {
-        return visit(&lane);
+    if kind == MetricKind::Gauge {
+        if starts.iter().fold(0, |any, start| any | start) == 0 {
+            return visit(&lane);
+        }
+        // Remote write states no type, but only counters have start times. Their labels name one writer.
+        if is_untyped_prometheus(&found.series.metric) {
+            let first = found.times_unix_nano.partition_point(|time| *time < range.start);
+            let Resets { births, doubts, .. } =
+                Resets::find(found, first..first + points.rows().len(), known_births);
+            return visit(&Lane { births: &births, doubts: &doubts, ..lane });
+        }
+        if starts.is_sorted_by(|start, next| start < next) {
+            return visit(&lane);
+        }
     }
     if starts.iter().fold(false, |differs, start| differs | (*start != starts[0])) {
         return each_lane_of_several_writers(found, range, known_births, arrival, budget, &mut visit);
@@ -152,15 +164,6 @@ pub(crate) fn each_lane(
     let is_first = times[0] == found.times_unix_nano[0];
     let Resets { births, newcomers, doubts } = Resets::find(found, 0..usize::from(is_first), known_births);
     visit(&Lane { writers: &[writer], births: &births, newcomers: &newcomers, doubts: &doubts, ..lane })
-}
-
-/// Returns false if a gauge has no start times, a later one for each point, or those of a remote-written counter.
-#[inline]
-fn may_have_fixed_starts(gauge: &SeriesSamples<'_>) -> bool {
-    let starts = gauge.start_times_unix_nano;
-    starts.iter().fold(0, |any, start| any | start) != 0
-        && !starts.is_sorted_by(|start, next| start < next)
-        && !is_untyped_prometheus(&gauge.series.metric)
 }
 
 #[inline(never)]

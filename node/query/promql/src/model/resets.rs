@@ -16,6 +16,7 @@ use super::instants::{known_start, millis};
 use super::neighbours::{NEIGHBOURS, Reading, Step, steps, steps_around};
 use super::newcomers::{Birth, Births, Newcomer};
 use super::{MARGIN_MS, is_monotonic};
+use crate::translate::is_untyped_prometheus;
 
 /// A first value may be this many times the greatest increase in a later interval: processes are busy while they start.
 const FIRST_VALUE_FACTOR: f64 = 20.0;
@@ -27,7 +28,7 @@ const DISCARDED_FACTOR: f64 = 3.0;
 const BURST_MAX: f64 = 1000.0;
 
 /// The default export interval of the SDKs.
-const SDK_INTERVAL_MS: i64 = 60_000;
+pub(super) const SDK_INTERVAL_MS: i64 = 60_000;
 
 /// Values that rise in this many consecutive steps are a total, even if each has its own start time.
 const RISING_STEPS_MIN: usize = 4;
@@ -115,7 +116,8 @@ impl Resets {
     #[inline]
     pub(super) fn find(lane: &SeriesSamples<'_>, rows: Range<usize>, known_births: &Births) -> Self {
         let mut resets = Resets::default();
-        if !is_monotonic(lane.series.metric.kind) {
+        let is_remote_written = || is_untyped_prometheus(&lane.series.metric) && !is_relayed(lane.series);
+        if !is_monotonic(lane.series.metric.kind) && !is_remote_written() {
             return resets;
         }
         for (row, birth_ms) in rows.filter_map(|row| Some((row, claimed_birth(lane, row)?))) {
@@ -180,7 +182,9 @@ fn claimed_birth(lane: &SeriesSamples<'_>, row: usize) -> Option<i64> {
 /// Returns the first point of a writer as a newcomer, if the writer may have exported since `birth_ms`.
 fn newcomer(lane: &SeriesSamples<'_>, point: Reading, birth_ms: i64) -> Option<Newcomer> {
     let age_seconds = (point.time_ms - birth_ms) as f64 / 1e3;
-    if point.count == 0.0 || age_seconds <= FIRST_EXPORT_SECONDS || is_relayed(lane.series) {
+    // Prometheus' clients give each series its own start time.
+    let is_scraped = || is_relayed(lane.series) || is_untyped_prometheus(&lane.series.metric);
+    if point.count == 0.0 || age_seconds <= FIRST_EXPORT_SECONDS || is_scraped() {
         return None;
     }
     let is_late = match next_step(lane, point).filter(|next| !next.changes_start()) {

@@ -105,6 +105,7 @@ pub(crate) fn reconcile(
         cancellation_point();
         let group = Vec::from_iter(same.iter().map(|(.., index)| *index));
         gateways::merge_senders(series, &group, sources, conclusions, &mut found, memory)?;
+        gateways::complete_labels(series, &group, sources, &mut found, memory)?;
         find_successors(series, &group, sources, &mut found);
     }
     Ok(found)

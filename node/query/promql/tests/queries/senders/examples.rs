@@ -443,3 +443,33 @@ fn raw_samples_of_a_delta_counter_do_not_depend_on_the_request() {
         [6300.0, 6360.0, 6420.0, 0.0, 60.0, 120.0]
     );
 }
+
+#[test]
+fn remote_written_counters_count_from_their_start_times() {
+    let increase = |points: Vec<Point>| {
+        let mut world = World::remote_write("shop", "a");
+        world.add("errors_total", "", GAUGE, &[], points);
+        assert_eq!(world.query("count(errors_total)", 600.0), "{} 1");
+        world.query("round(sum(increase(errors_total[5m])))", 600.0)
+    };
+    let scrapes = |seconds: RangeInclusive<i64>, start: i64, value: i64| {
+        Vec::from_iter(seconds.step_by(15).map(|at| point(start, at, value)))
+    };
+    assert_eq!(increase(scrapes(450..=600, 440, 500)), "{} 500", "a new series");
+    assert_eq!(increase(scrapes(600..=600, 590, 500)), "{} 500", "its first sample");
+    assert_eq!(increase(scrapes(450..=600, -86_400, 500)), "{} 0", "a new target");
+    assert_eq!(increase(scrapes(450..=600, -START, 500)), "{} 0", "no start time");
+    let restarted = [scrapes(0..=435, -86_400, 3), scrapes(450..=600, 440, 7)].concat();
+    assert_eq!(increase(restarted), "{} 7", "a restart without a decrease");
+}
+
+#[test]
+fn a_repeated_delta_counts_once_between_exports_through_other_gateways() {
+    // The second process has a constant start time, so both of its deltas count.
+    for (start, expected) in [(120, "{} 30"), (127, "{} 40")] {
+        let mut world = World::default();
+        let points = vec![point(0, 60, 10), point(start, start + 60, 10), point(start, start + 120, 20)];
+        world.add("m", "", DELTA, &[], points);
+        assert_eq!(world.query("increase(m_total[10m])", 500.0), expected);
+    }
+}

@@ -216,6 +216,21 @@ fn a_later_series_does_not_remove_the_first_errors() {
 }
 
 #[test]
+fn first_errors_count_beside_the_first_point_of_a_gauge() {
+    let up_down = MetricKind::Sum { monotonic: false, temporality: Temporality::Cumulative };
+    // The process is new, or only the instrument of the gauge.
+    for (start, kind) in [(539.75, GAUGE), (539.75, up_down), (STARTED, GAUGE), (STARTED, up_down)] {
+        let mut world = service();
+        let mut points = exports(start, 10..=24, |_| 9);
+        let created = World::point(590.0, PointValue::None).time_unix_nano;
+        points.iter_mut().for_each(|point| point.start_time_unix_nano = created);
+        world.add("queue", "", kind, &[], points);
+        add_payments(&mut world, "failed", exports(start, 10..=24, |_| 500));
+        assert_eq!(most_failures(&world), "{} 500", "{start} {kind:?}");
+    }
+}
+
+#[test]
 fn the_first_errors_of_an_instrument_created_later_count() {
     let mut world = service();
     world.add("ok", "", COUNTER, &[], exports(STARTED, 0..=24, |minute| 18_000 + 100 * minute));
