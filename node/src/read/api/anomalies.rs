@@ -84,15 +84,20 @@ impl Diagnosis {
 
     /// Clears the anomalies that the previous day had too. If that day cannot be read, they remain, with a warning.
     pub(super) async fn excuse_daily_changes(&mut self, context: &Context) {
-        if !self.suspects.iter().any(Suspect::is_anomalous) {
-            return;
-        }
-        match self.excuse_by_previous_day(context).await {
+        match self.without_daily_changes(context).await {
             Ok(suspects) => self.suspects = suspects,
-            Err(error) => {
-                self.incomplete.push(format!("cannot tell whether the anomalies occur daily: {error}"))
-            }
+            Err(error) => self.incomplete.push(error.message),
         }
+    }
+
+    /// Returns the suspects, with only the anomalies that the previous day did not have.
+    pub(super) async fn without_daily_changes(&self, context: &Context) -> Result<Vec<Suspect>, QueryError> {
+        if !self.suspects.iter().any(Suspect::is_anomalous) {
+            return Ok(self.suspects.clone());
+        }
+        self.excuse_by_previous_day(context).await.map_err(|error| {
+            QueryError::new(error.kind, format!("cannot tell whether the anomalies occur daily: {error}"))
+        })
     }
 
     /// Fails if a shard is missing, because that would look like a change.

@@ -7,15 +7,17 @@ use std::time::Duration;
 use oteld_api::analysis::{self as api, ClueParameters, Clues, LogClue, TraceClue};
 use oteld_api::data::LogRecord;
 use oteld_columnar::model::{SpanRow, service_name};
+use oteld_query::analysis::baseline::{History, LAST_HOUR};
 use oteld_query::analysis::diagnosis::{
     Cause, Evidence, EvidenceKind, RepeatedCalls, SlowestRequest, Subject, Suspect, Symptom, likely_cause,
     slowest_request,
 };
-use oteld_query::analysis::errors::{ErrorGroup, ErrorSource, ErrorsRequest};
+use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, ErrorsRequest};
 use oteld_query::analysis::mask::mask;
 use oteld_query::analysis::trace::with_margin;
 use oteld_query::analysis::{Operation, failure};
 use oteld_query::{QueryError, QueryErrorKind};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 
 use super::analyses::group_errors;
@@ -25,8 +27,7 @@ use super::render::{respond, timestamp};
 use super::request::{ApiRequest, ApiResult, Context, invalid};
 use super::traits::{Periods, SpanSelection};
 use crate::read::execute;
-use crate::read::leaf_client::{QueryOutcome, ReadState};
-use crate::tenancy::TenantView;
+use crate::read::leaf_client::QueryOutcome;
 
 /// The length of a log line, and of a name or message in a cause.
 const TEXT_BYTES_MAX: usize = 300;
@@ -43,8 +44,7 @@ pub(super) async fn report(ApiRequest(context, parameters): ApiRequest<ClueParam
     }
     let window = context.named_range(["start", "end"], [&start, &end], DEFAULT_WINDOW_NANOS, None)?;
     let subject = Subject { service, operation, symptom: symptom.map(convert_symptom) };
-    let timeout = Duration::from_millis(context.state.limits.timeout_ms);
-    let body = find_clues(&context.state, &context.tenant, &subject, window, timeout).await?;
+    let body = find_clues(&context, &subject, window).await?;
     Ok(respond(&body, &body.warnings, context.state.leaf_client.budget(&context.tenant))?)
 }
 
@@ -56,56 +56,49 @@ pub(crate) fn convert_symptom(symptom: api::Symptom) -> Symptom {
 }
 
 /// Explains the [`likely_cause`] of a subject. If its service has not changed, it explains the slowest request or the most
-/// frequent error. The clues are empty if there is nothing to explain, and are those found so far after `timeout`.
+/// frequent error. The clues are empty if there is nothing to explain, and are those found so far after the timeout.
 ///
 /// # Errors
 /// Fails only if it has no service and cannot search for anomalies. Other failures become warnings.
-pub(crate) async fn find_clues(
-    read: &ReadState,
-    tenant: &TenantView,
+async fn find_clues(
+    context: &Context,
     subject: &Subject,
     window_unix_nano: Range<u64>,
-    timeout: Duration,
 ) -> Result<Clues, QueryError> {
-    let context = Context::new(read, tenant);
     let started = Instant::now();
-    let mut search = Search {
-        context: &context,
-        periods: Periods { window: window_unix_nano.clone(), baseline: 0..0, sample: None },
-        deadline: started + timeout,
-        warnings: Vec::new(),
-    };
-
+    let timeout = Duration::from_millis(context.state.limits.timeout_ms);
+    let mut search = Search::new(context, subject, window_unix_nano.clone(), started + timeout, &|_| {});
     // The other queries are much faster, and give some clues without a diagnosis.
-    let diagnosis = Diagnosis::run(&context, window_unix_nano, None, DEFAULT_SPANS_MAX);
-    let mut lead = None;
-    let diagnosis_deadline = started + timeout * 3 / 4;
-    match within(diagnosis_deadline, Box::pin(diagnosis)).await {
-        Ok(mut diagnosis) => {
-            // Even a daily change can explain a symptom.
-            if subject.symptom.is_none() {
-                _ = timeout_at(diagnosis_deadline, Box::pin(diagnosis.excuse_daily_changes(&context))).await;
-            }
-            lead = Lead::of_diagnosis(&diagnosis, subject);
-            if lead.is_some() {
-                search.periods = diagnosis.periods();
-            }
-            search.periods.baseline = diagnosis.baseline.time_unix_nano;
-            search.warnings = diagnosis.incomplete;
-        }
-        Err(error) if subject.service.is_none() => return Err(error),
-        Err(error) => search.warnings.push(format!("cannot search for anomalies: {error}")),
+    let survey = Survey::run(context, window_unix_nano, started + timeout * 3 / 4).await;
+    if let (Err(error), None) = (&survey, &subject.service) {
+        return Err(error.clone());
     }
-    if let (None, Some(service)) = (&lead, &subject.service)
-        && subject.symptom != Some(Symptom::Latency)
-    {
-        lead = search.most_frequent_error(service).await;
+    search.follow_survey(&survey).await;
+    if search.clues.cause.is_none() {
+        search.follow_own_errors().await;
     }
-    let clues = match lead {
-        Some(lead) => search.follow(lead).await,
-        None => Clues::default(),
-    };
-    Ok(Clues { warnings: distinct(search.warnings), ..clues })
+    Ok(search.clues())
+}
+
+/// The part of a search that reads all services of a tenant. It can serve any number of subjects.
+pub(crate) struct Survey {
+    diagnosis: Diagnosis,
+    deadline: Instant,
+    /// The suspects without their daily changes, once a subject has needed them.
+    unusual: OnceCell<Result<Vec<Suspect>, QueryError>>,
+}
+
+impl Survey {
+    /// # Errors
+    /// If a query fails, or at the `deadline`.
+    pub(crate) async fn run(
+        context: &Context,
+        window_unix_nano: Range<u64>,
+        deadline: Instant,
+    ) -> Result<Self, QueryError> {
+        let diagnosis = Box::pin(Diagnosis::run(context, window_unix_nano, None, DEFAULT_SPANS_MAX));
+        Ok(Survey { diagnosis: within(deadline, diagnosis).await?, deadline, unusual: OnceCell::new() })
+    }
 }
 
 async fn within<T>(
@@ -126,6 +119,7 @@ struct Lead {
     /// The log to show if the trace has no error log, or if the cause is that log.
     log: Option<LogClue>,
     is_log: bool,
+    is_anomaly: bool,
     /// The service that would log the cause. For a peer, it is a caller.
     logging_service: String,
     /// The service and the pattern of the error logs that are as frequent as usual.
@@ -133,9 +127,8 @@ struct Lead {
 }
 
 impl Lead {
-    fn of_diagnosis(diagnosis: &Diagnosis, subject: &Subject) -> Option<Self> {
-        let Some(Cause { suspect, evidence }) = likely_cause(&diagnosis.suspects, &diagnosis.window, subject)
-        else {
+    fn of_diagnosis(diagnosis: &Diagnosis, suspects: &[Suspect], subject: &Subject) -> Option<Self> {
+        let Some(Cause { suspect, evidence }) = likely_cause(suspects, &diagnosis.window, subject) else {
             let is_slow = subject.service.is_some() && subject.symptom == Some(Symptom::Latency);
             return slowest_request(&diagnosis.window, subject).filter(|_| is_slow).map(Lead::of_request);
         };
@@ -143,7 +136,7 @@ impl Lead {
         let logging_service =
             evidence.operations.first().map_or(&suspect.service, |operation| &operation.service);
         let is_log = evidence.kind == EvidenceKind::ErrorLogs;
-        let increases = increased_logs(diagnosis);
+        let increases = increased_logs(diagnosis, suspects);
         let is_chosen = |group: &&ErrorGroup| {
             group.service == *logging_service && (!is_log || group.signature == evidence.subject)
         };
@@ -156,6 +149,7 @@ impl Lead {
             trace_id: evidence.example_trace_id,
             log: increases.iter().copied().find(is_chosen).map(latest_log),
             is_log,
+            is_anomaly: evidence.is_anomaly,
             logging_service: logging_service.clone(),
             noise: &BTreeSet::from_iter(usual.map(key)) - &increases.into_iter().map(key).collect(),
         })
@@ -170,16 +164,50 @@ impl Lead {
             trace_id: Some(trace_id),
             log: None,
             is_log: false,
+            is_anomaly: false,
             logging_service: operation.service.clone(),
             noise: BTreeSet::new(),
         }
     }
+
+    fn of_most_frequent_error(service: &str, ErrorGroups { groups, .. }: &ErrorGroups) -> Option<Self> {
+        let [of_spans, of_logs] = [ErrorSource::Span, ErrorSource::Log].map(|source| {
+            groups.values().filter(|group| group.source == source).max_by_key(|group| group.count)
+        });
+        let first = of_spans.or(of_logs)?;
+        Some(Lead {
+            service: service.to_owned(),
+            change: describe_errors(first),
+            spans: None,
+            trace_id: first.examples.first().map(|(_, trace_id)| *trace_id),
+            log: of_logs.map(latest_log),
+            is_log: of_spans.is_none(),
+            is_anomaly: false,
+            logging_service: service.to_owned(),
+            noise: BTreeSet::new(),
+        })
+    }
+
+    fn clues(&self, trace: Option<TraceClue>) -> Clues {
+        Clues {
+            cause: Some(format!("{}: {}", self.service, self.change)),
+            service: Some(self.service.clone()),
+            trace,
+            log: self.log.clone(),
+            ..Clues::default()
+        }
+    }
+}
+
+fn is_logged_exception(group: &ErrorGroup) -> bool {
+    group.source == ErrorSource::Log
+        && !(group.exception_type.is_empty() && group.latest.exception_message.is_empty())
 }
 
 /// Returns the groups of error logs that have become more frequent, in the order of the evidence.
-fn increased_logs(diagnosis: &Diagnosis) -> Vec<&ErrorGroup> {
+fn increased_logs<'a>(diagnosis: &'a Diagnosis, suspects: &[Suspect]) -> Vec<&'a ErrorGroup> {
     let mut increases = Vec::new();
-    for Suspect { service, evidence, .. } in &diagnosis.suspects {
+    for Suspect { service, evidence, .. } in suspects {
         for logs in evidence.iter().filter(|of| of.kind == EvidenceKind::ErrorLogs) {
             let groups = diagnosis.window.error_logs.groups.values();
             increases
@@ -245,15 +273,44 @@ fn first_line(text: &str) -> &str {
     &line[..line.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
-/// The queries for the clues of one window.
-struct Search<'a> {
+/// The queries for the clues of one subject. It publishes the clues whenever it has more, so a slow query withholds only its own.
+pub(crate) struct Search<'a> {
     context: &'a Context,
+    subject: &'a Subject,
     periods: Periods,
     deadline: Instant,
+    publish: &'a (dyn Fn(Clues) + Sync),
+    clues: Clues,
     warnings: Vec<String>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    pub(crate) fn new(
+        context: &'a Context,
+        subject: &'a Subject,
+        window_unix_nano: Range<u64>,
+        deadline: Instant,
+        publish: &'a (dyn Fn(Clues) + Sync),
+    ) -> Self {
+        let baseline = History::time(window_unix_nano.start, &LAST_HOUR);
+        let periods = Periods { window: window_unix_nano, baseline, sample: None };
+        Search { context, subject, periods, deadline, publish, clues: Clues::default(), warnings: Vec::new() }
+    }
+
+    /// Returns what has been found so far.
+    pub(crate) fn clues(&self) -> Clues {
+        Clues { warnings: distinct(self.warnings.clone()), ..self.clues.clone() }
+    }
+
+    pub(crate) fn warn(&mut self, warning: String) {
+        self.warnings.push(warning);
+    }
+
+    fn replace_clues(&mut self, clues: Clues) {
+        self.clues = clues;
+        (self.publish)(self.clues());
+    }
+
     /// Returns the result of a query, and keeps its warnings or its error.
     fn accept<T>(&mut self, action: &str, result: Result<QueryOutcome<T>, QueryError>) -> Option<T> {
         match result {
@@ -268,59 +325,84 @@ impl Search<'_> {
         }
     }
 
-    async fn most_frequent_error(&mut self, service: &str) -> Option<Lead> {
+    /// Explains the most frequent error of the subject's service. The cost follows the rows of that service.
+    pub(crate) async fn follow_own_errors(&mut self) {
+        let Subject { service: Some(service), symptom: None | Some(Symptom::Errors), .. } = self.subject
+        else {
+            return;
+        };
+        let context = self.context;
         let request = ErrorsRequest {
             time_unix_nano: self.periods.window.clone(),
-            service: Some(service.to_owned()),
+            service: Some(service.clone()),
             ..ErrorsRequest::default()
         };
-        let found = within(self.deadline, group_errors(self.context, request)).await;
-        let groups = self.accept("group the errors", found)?.groups;
-        let [of_spans, of_logs] = [ErrorSource::Span, ErrorSource::Log].map(|source| {
-            groups.values().filter(|group| group.source == source).max_by_key(|group| group.count)
-        });
-        let first = of_spans.or(of_logs)?;
-        Some(Lead {
-            service: service.to_owned(),
-            change: describe_errors(first),
-            spans: None,
-            trace_id: first.examples.first().map(|(_, trace_id)| *trace_id),
-            log: of_logs.map(latest_log),
-            is_log: of_spans.is_none(),
-            logging_service: service.to_owned(),
-            noise: BTreeSet::new(),
-        })
+        let query = execute::run_merged(&context.state, &context.tenant, request.clone());
+        let found = within(self.deadline, query).await;
+        let Some(groups) = self.accept("group the errors", found) else { return };
+        let Some(mut lead) = Lead::of_most_frequent_error(service, &groups) else { return };
+        let of_failed_span = lead.trace_id.filter(|_| !lead.is_log);
+        let trace = of_failed_span.map(|id| TraceClue { trace_id: hex::encode(id), is_failed: true });
+        self.replace_clues(lead.clues(trace));
+
+        // A logged exception can describe the failed spans, but their join reads the errors of all services.
+        if !lead.is_log && groups.groups.values().any(is_logged_exception) {
+            let found = within(self.deadline, Box::pin(group_errors(context, request))).await;
+            let joined = self.accept("join the exceptions to their spans", found);
+            lead = joined.and_then(|groups| Lead::of_most_frequent_error(service, &groups)).unwrap_or(lead);
+        }
+        Box::pin(self.follow(lead)).await;
     }
 
-    async fn follow(&mut self, lead: Lead) -> Clues {
+    /// Explains the likely cause instead, if the survey has one. Its window may end a little earlier.
+    pub(crate) async fn follow_survey(&mut self, survey: &Result<Survey, QueryError>) {
+        let Survey { diagnosis, deadline, unusual } = match survey {
+            Ok(survey) => survey,
+            Err(error) => return self.warn(format!("cannot search for anomalies: {error}")),
+        };
+        self.warnings.extend_from_slice(&diagnosis.incomplete);
+        let mut suspects = &diagnosis.suspects;
+        // Even a daily change can explain a symptom.
+        if self.subject.symptom.is_none() {
+            let context = self.context;
+            let unusual = unusual.get_or_init(|| Box::pin(diagnosis.without_daily_changes(context)));
+            match timeout_at(*deadline, unusual).await {
+                Ok(Ok(unusual)) => suspects = unusual,
+                Ok(Err(error)) => self.warn(error.message.clone()),
+                Err(_) => {}
+            }
+        }
+
+        // A small change must not hide the errors that have occurred since the survey.
+        let needs_anomaly =
+            self.clues.cause.is_some() && diagnosis.time_unix_nano.end < self.periods.window.end;
+        self.periods.baseline = diagnosis.baseline.time_unix_nano.clone();
+        let lead = Lead::of_diagnosis(diagnosis, suspects, self.subject);
+        if let Some(lead) = lead.filter(|lead| lead.is_anomaly || !needs_anomaly) {
+            self.periods = diagnosis.periods();
+            Box::pin(self.follow(lead)).await;
+        }
+    }
+
+    async fn follow(&mut self, lead: Lead) {
         // The trace of a log record may not be stored, and a link to it would not work.
         let rows = self.read_trace(lead.trace_id).await;
-        let trace = rows.first().map(|row| TraceClue {
+        let mut clues = lead.clues(rows.first().map(|row| TraceClue {
             trace_id: hex::encode(row.span.trace_id),
             is_failed: rows.iter().any(|row| failure::has_failed(&row.span)),
-        });
-        let mut log = lead.log.clone();
-        if let Some(trace) = trace.as_ref().filter(|_| !lead.is_log) {
-            log = self.find_log(&lead, &trace.trace_id).await.or(log);
+        }));
+        self.replace_clues(clues.clone());
+        if let Some(trace) = clues.trace.as_ref().filter(|_| !lead.is_log) {
+            clues.log = self.find_log(&lead, &trace.trace_id).await.or(lead.log.clone());
+            self.replace_clues(clues.clone());
         }
 
         // The slowest query runs last.
-        let spans = lead.spans.or_else(|| failed_spans_like(&rows, &lead.service));
-        let mut traits = Vec::new();
-        if let Some(spans) = &spans {
-            let found = within(self.deadline, spans.explain(self.context, &self.periods)).await;
-            let affected = self.accept("compare the attributes of the affected spans", found).flatten();
-            traits.extend(affected.into_iter().flat_map(|affected| affected.traits).map(|of| of.text));
-        }
-        Clues {
-            cause: Some(format!("{}: {}", lead.service, lead.change)),
-            service: Some(lead.service),
-            traits,
-            spans_query: spans.as_ref().map(SpanSelection::query),
-            trace,
-            log,
-            warnings: Vec::new(),
-        }
+        let Some(spans) = lead.spans.or_else(|| failed_spans_like(&rows, &lead.service)) else { return };
+        let found = within(self.deadline, spans.explain(self.context, &self.periods)).await;
+        let affected = self.accept("compare the attributes of the affected spans", found).flatten();
+        clues.traits.extend(affected.into_iter().flat_map(|affected| affected.traits).map(|of| of.text));
+        self.replace_clues(Clues { spans_query: Some(spans.query()), ..clues });
     }
 
     async fn read_trace(&mut self, trace_id: Option<[u8; 16]>) -> Vec<SpanRow> {

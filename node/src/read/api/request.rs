@@ -68,7 +68,7 @@ impl<P: DeserializeOwned> FromRequestParts<ReadState> for ApiRequest<P> {
 }
 
 impl Context {
-    pub(super) fn new(state: &ReadState, tenant: &TenantView) -> Self {
+    pub(crate) fn new(state: &ReadState, tenant: &TenantView) -> Self {
         Context {
             state: state.clone(),
             tenant: tenant.clone(),

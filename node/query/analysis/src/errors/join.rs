@@ -216,7 +216,7 @@ pub fn span_errors(
     // A span that starts in the margin also stands for its records. Otherwise, adjacent ranges would both count the exception.
     // An earlier one does not, or the recent failure of a long job would be in no recent range.
     let time = with_margin(&errors.time_unix_nano);
-    scan_spans(context, &time, &mut |span| {
+    scan_spans(context, &time, None, &mut |span| {
         if !time.contains(&span.time_unix_nano) {
             return Ok(());
         }
@@ -251,7 +251,8 @@ pub fn log_errors(
     LogErrorsRequest { errors, joined }: &LogErrorsRequest,
 ) -> Result<ErrorGroups, QueryError> {
     let mut collector = Collector::new(errors, context.budget);
-    scan_logs(context, &error_logs(), errors.time_unix_nano.clone(), &mut |record| {
+    let query = error_logs(errors.service.as_deref());
+    scan_logs(context, &query, errors.time_unix_nano.clone(), &mut |record| {
         if !collector.is_in_scope(record) || !collector.has_text(record) {
             return Ok(());
         }

@@ -11,8 +11,9 @@ use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use oteld_columnar::scan::{MemoryReservation, ScanBudget, ScanError};
-use oteld_logql::ast::{LabelFilter, LogQuery, Stage};
+use oteld_logql::ast::{LabelFilter, LogQuery, MatchOp, Matcher, Stage};
 use oteld_logql::level_matcher;
+use oteld_logql::view::SERVICE_NAME;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
@@ -251,21 +252,31 @@ impl<'a> Collector<'a> {
     }
 }
 
-/// Returns the query for the log records that count as errors.
-pub(super) fn error_logs() -> LogQuery {
+/// Returns the query for the log records that count as errors, of one service or of all.
+pub(super) fn error_logs(service: Option<&str>) -> LogQuery {
+    let matcher = |service: &str| Matcher {
+        name: SERVICE_NAME.to_owned(),
+        op: MatchOp::Equal,
+        value: service.to_owned(),
+    };
+    // The label of a stream without a service is not empty.
+    let selector = Vec::from_iter(service.filter(|service| !service.is_empty()).map(matcher));
     let stages = vec![Stage::Filter(LabelFilter::Matches(level_matcher("error")))];
-    LogQuery { selector: Vec::new(), stages }
+    LogQuery { selector, stages }
 }
 
 /// Groups the errors without the [`join`] of exception records to their spans.
 pub fn leaf(context: &LeafContext<'_>, request: &ErrorsRequest) -> Result<ErrorGroups, QueryError> {
     let mut collector = Collector::new(request, context.budget);
     let time = &request.time_unix_nano;
+    let service = request.service.as_deref();
     if request.source != Some(ErrorSource::Span) {
-        scan_logs(context, &error_logs(), time.clone(), &mut |error| collector.add_if_selected(error))?;
+        scan_logs(context, &error_logs(service), time.clone(), &mut |error| {
+            collector.add_if_selected(error)
+        })?;
     }
     if request.source != Some(ErrorSource::Log) {
-        scan_spans(context, time, &mut |error| collector.add_if_selected(error))?;
+        scan_spans(context, time, service, &mut |error| collector.add_if_selected(error))?;
     }
     Ok(collector.finish())
 }

@@ -8,12 +8,13 @@ use oteld_columnar::model::conventions::{
     first_value, is_blank,
 };
 use oteld_columnar::model::{AnyValue, Signal, Span, SpanRow, leads_to, service_name};
-use oteld_columnar::scan::{Field, Flow, Projection, ScanError, ScanRequest};
+use oteld_columnar::scan::{Field, Flow, Predicate, Projection, ScanError, ScanRequest};
 use oteld_env::cancellation_point;
 use oteld_logql::ast::LogQuery;
 use oteld_logql::leaf::scan_lines;
 use oteld_query_foundation::text::{scalar_text, value_text};
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
+use oteld_traceql::stream_fields;
 
 use super::{ErrorSource, ErrorText};
 use crate::failure;
@@ -100,18 +101,31 @@ pub(super) fn scan_logs(
     })
 }
 
-/// Visits the failed spans that overlap a time range.
+/// Visits the failed spans that overlap a time range, of one service or of all.
 pub(super) fn scan_spans(
     context: &LeafContext<'_>,
     time_unix_nano: &Range<u64>,
+    service: Option<&str>,
     visit: Visitor<'_>,
 ) -> Result<(), QueryError> {
     let scope = context.scope(time_unix_nano);
-    let predicate = failure::predicate();
+    let of_service = service.map(|service| {
+        Predicate::streams("service", move |streams| {
+            streams.field(stream_fields::SERVICE).map(|name| scalar_text(name) == service)
+        })
+    });
+    let predicate = Predicate::all(of_service.into_iter().chain([failure::predicate()]));
     let is_read = |key: &str| key == FAILURE_FLAG || read_paths().any(|path| leads_to(key, path));
     let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
     let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
     vectorized::scan(context, &request, &mut |mut batch| {
+        if let Some(service) = service {
+            let is_own = batch.stream_field(stream_fields::SERVICE)?.map(|name| scalar_text(name) == service);
+            if !is_own.contains(&true) {
+                return Ok(Flow::Continue);
+            }
+            batch.retain(&is_own);
+        }
         let statuses = failure::statuses(&batch)?;
         batch.retain(&Vec::from_iter(statuses.into_iter().map(|status| status == Span::STATUS_ERROR)));
         for SpanRow { stream, span } in &batch.spans(&projection)? {

@@ -236,7 +236,7 @@ fn count_error_logs(context: &LeafContext<'_>, request: &ComputeRequest) -> Resu
     for time in request.ranges() {
         scan_lines(
             context,
-            &error_logs(),
+            &error_logs(None),
             time.clone(),
             "count errors by service and minute",
             &mut |batch, _| {

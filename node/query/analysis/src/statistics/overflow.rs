@@ -243,7 +243,7 @@ pub fn first_names(
         } else {
             scan_lines(
                 context,
-                &error_logs(),
+                &error_logs(None),
                 time,
                 "find the first error of each service",
                 &mut |batch, _| {
