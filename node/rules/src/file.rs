@@ -184,15 +184,8 @@ impl Validator {
         let query_offset_ms = self.duration(&node.query_offset);
         let rules = node.rules.iter().flatten().filter_map(|rule| self.rule(rule, node)).collect();
         let source_tenants = node.source_tenants.clone().unwrap_or_default();
-        Group {
-            name,
-            interval_ms,
-            query_offset_ms,
-            limit: node.limit.unwrap_or(0),
-            source_tenants,
-            rules,
-            slo: None,
-        }
+        let limit = node.limit.unwrap_or(0);
+        Group { interval_ms, query_offset_ms, limit, source_tenants, ..Group::new(name, rules) }
     }
 
     fn slo(&mut self, node: &Spanned<Slo>) -> Option<Group> {

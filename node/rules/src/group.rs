@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::OnceLock;
 
 pub use oteld_api::rules::QueryLanguage as Language;
 use oteld_api::slos::Slo;
@@ -25,6 +26,19 @@ pub struct Group {
     /// The SLO from which the rules were generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slo: Option<Slo>,
+    #[serde(skip)]
+    pub(crate) keys: RuleKeys,
+}
+
+/// The keys of a group's rules, computed at their first use. The kinds, names and labels must not change afterwards.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RuleKeys(OnceLock<Vec<RuleKey>>);
+
+/// The keys follow from the rules, so they do not distinguish groups.
+impl PartialEq for RuleKeys {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -105,17 +119,25 @@ impl Group {
             source_tenants: Vec::new(),
             rules,
             slo: None,
+            keys: RuleKeys::default(),
         }
     }
 
     /// Yields the rules in order of evaluation.
     pub fn keyed_rules(&self) -> impl Iterator<Item = (RuleKey, &Rule)> {
-        let mut counts = BTreeMap::new();
-        self.rules.iter().map(move |rule| {
-            let hash = xxh3_64(&to_json(&(rule.kind, &rule.name, &rule.labels)));
-            (RuleKey(hash, *counts.entry(hash).and_modify(|count| *count += 1).or_insert(0)), rule)
-        })
+        let keys = self.keys.0.get_or_init(|| keys_of(&self.rules));
+        assert_eq!(keys.len(), self.rules.len(), "the rules of a group changed after their first use");
+        keys.iter().copied().zip(&self.rules)
     }
+}
+
+fn keys_of(rules: &[Rule]) -> Vec<RuleKey> {
+    let mut counts = BTreeMap::new();
+    let key = |rule: &Rule| {
+        let hash = xxh3_64(&to_json(&(rule.kind, &rule.name, &rule.labels)));
+        RuleKey(hash, *counts.entry(hash).and_modify(|count| *count += 1).or_insert(0))
+    };
+    rules.iter().map(key).collect()
 }
 
 /// Sets [`Rule::loaded_at_ms`] in the groups of a file that replaces `previous` at `now_ms`.

@@ -98,11 +98,6 @@ pub fn failing_rules(
 ) -> Vec<Finding> {
     let stall = (idle_ms > STALL_MS + 2 * group.interval_ms.unwrap_or(default_interval_ms))
         .then_some("its group takes too long; split it, or speed up its queries");
-    if stall.is_none()
-        && state.rules.values().all(|own| own.failure().or(own.revision_error.as_deref()).is_none())
-    {
-        return Vec::new();
-    }
     findings(file, group, state, |rule, own| {
         let is_lasting =
             own.lasting_failure_ms(default_interval_ms).is_some_and(|time_ms| time_ms.end == state.time_ms);
@@ -113,9 +108,6 @@ pub fn failing_rules(
 
 /// Returns the rules of a group that have more alerts than can be announced.
 pub fn alert_storms(file: &str, group: &Group, state: &GroupState) -> Vec<Finding> {
-    if state.rules.values().all(|own| own.storm.is_none() && own.alerts.len() <= OPEN_PER_NAME_MAX) {
-        return Vec::new();
-    }
     findings(file, group, state, |rule, own| {
         let firing = own.active().filter(|(_, alert)| alert.state() == AlertState::Firing).count();
         let storm = own.storm.as_ref().filter(|storm| {
@@ -141,14 +133,15 @@ fn findings(
 ) -> Vec<Finding> {
     let unevaluated = RuleState::default();
     let finding = |(key, rule): (_, &Rule)| {
-        let summary = summary(rule, state.rules.get(&key).unwrap_or(&unevaluated))?;
+        let summary = summary(rule, state.rules.get(&key).unwrap_or(&unevaluated));
+        let summary = summary.filter(|_| Check::of(rule).is_none())?;
         let mut labels = Labels::from_iter(rule.fixed_labels());
         for (name, value) in [("rule", &*rule.name), ("rule_group", &group.name), ("rule_file", file)] {
             labels.set(name, value);
         }
         Some(Finding { labels, summary })
     };
-    group.keyed_rules().filter(|(_, rule)| Check::of(rule).is_none()).filter_map(finding).collect()
+    group.keyed_rules().filter_map(finding).collect()
 }
 
 /// Converts the findings of a rule's check to pending alerts.

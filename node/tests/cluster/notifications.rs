@@ -292,11 +292,11 @@ slos:
         front.http.put(format!("{}/api/v1/slos/fast", front.query)).json(&taken).send().await.unwrap();
     assert_eq!(response.status(), 409);
 
-    // On a slow machine, only a repeated message has the clues.
+    // On a slow machine, only a repeated message has all clues. The traits are found last.
     front.expect_ctl("destinations set team --repeat-interval 1s", 0, &["updated"]);
     let has_clues = |message: &Value| {
         message["commonLabels"]["slo"] == "available"
-            && message["commonAnnotations"]["oteld_cause"].is_string()
+            && message["commonAnnotations"]["oteld_traits"].is_string()
     };
     let message = receiver.message("the page", has_clues).await;
     let evidence = &message["commonAnnotations"];

@@ -161,7 +161,7 @@ async fn every_alertmanager_gets_clues_and_distinct_names() {
     front.load_rules(RULE).await;
 
     for (alertmanager, names) in [(current, ["原因", "方法"]), (classic, ["__", "___"])] {
-        let first = alertmanager.body_with("oteld_cause").await;
+        let first = alertmanager.body_with("oteld_traits").await;
         let annotations = &first[0]["annotations"];
         assert_eq!(annotations["oteld_log"], "cannot find the branch");
         assert_eq!(names.map(|name| &annotations[name]), ["a", "b"]);

@@ -5,7 +5,7 @@
 //! copies can therefore be merged in any order, and a lost update causes a repeated message, never a missing one.
 
 use std::collections::BTreeMap;
-use std::ops::Not;
+use std::ops::{Not, RangeInclusive};
 
 use oteld_query::promql::Labels;
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub struct Episode {
     pub annotations: Labels,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) queried: Option<QueriedAnnotations>,
+    /// If its alert was found late, the first time at which the condition held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_since_ms: Option<i64>,
     pub ended_at_ms: Option<i64>,
     /// The latest message about it that each recipient has accepted, by the id of the recipient. The id of an email destination
     /// has what all of its addresses have accepted, which is the only entry that version 0.2.0 reads and writes.
@@ -81,6 +84,16 @@ pub(super) struct Health {
 pub(super) fn fingerprint(labels: &Labels) -> u64 {
     let texts = labels.iter().flat_map(|(name, value)| [name, value]);
     texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash))
+}
+
+pub(super) fn hash_words(seed: u64, words: impl IntoIterator<Item = u64>) -> u64 {
+    words.into_iter().fold(seed, |hash, word| xxh3_64_with_seed(&word.to_le_bytes(), hash))
+}
+
+/// Returns the keys that the episodes of an alert can have.
+pub(super) fn keys_of(labels: &Labels) -> RangeInclusive<EpisodeKey> {
+    let fingerprint = fingerprint(labels);
+    EpisodeKey { fingerprint, started_at_ms: i64::MIN }..=EpisodeKey { fingerprint, started_at_ms: i64::MAX }
 }
 
 impl Episode {
@@ -117,6 +130,7 @@ impl Episode {
             self.annotations = other.annotations.clone();
             self.queried.clone_from(&other.queried);
         }
+        self.late_since_ms = self.late_since_ms.max(other.late_since_ms);
         if self.is_erased || other.is_erased {
             self.erase();
         }
@@ -152,8 +166,7 @@ impl Ledger {
     /// the ledger has never had an episode for it.
     pub fn lacks(&self, labels: &Labels, time_ms: i64, policy: &Policy) -> bool {
         let is_owed = |route: &Route| route.destination.since_ms <= time_ms && policy.selects(route, labels);
-        let first = EpisodeKey { fingerprint: fingerprint(labels), started_at_ms: i64::MIN };
-        let mut episodes = self.episodes.range(first..=EpisodeKey { started_at_ms: i64::MAX, ..first });
+        let mut episodes = self.episodes.range(keys_of(labels));
         self.evicted_until_ms < Some(time_ms)
             && episodes.all(|(_, episode)| episode.ended_at_ms.is_some_and(|ended_ms| ended_ms < time_ms))
             && policy.routes.values().any(is_owed)

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use super::ledger::{Delivery, Episode, EpisodeKey, Ledger, Stage};
+use super::ledger::{Delivery, Episode, EpisodeKey, Ledger, Stage, hash_words};
 use super::policy::{Policy, Recipient, Route};
 
 /// A ledger can lack the latest ends of episodes for this long, because evaluation and replication take time.
@@ -49,22 +47,38 @@ struct Thread<'a> {
     has_left_silence: bool,
 }
 
+impl Thread<'_> {
+    fn has_news(&self) -> bool {
+        self.entries.iter().any(|entry| entry.is_new)
+    }
+
+    /// Returns the time of the next message; `i64::MAX` if there is none.
+    fn due_ms(&self, route: &Route, now_ms: i64) -> i64 {
+        match self.delivered_at_ms {
+            _ if self.entries.is_empty() => i64::MAX,
+            None => now_ms,
+            Some(at_ms) if self.has_news() || self.has_left_silence => {
+                // A time from a front whose clock was ahead must not hold back news.
+                if at_ms - now_ms >= route.group_interval_ms {
+                    now_ms
+                } else {
+                    at_ms.saturating_add(route.group_interval_ms)
+                }
+            }
+            Some(at_ms) if self.should_repeat => at_ms.saturating_add(route.repeat_interval_ms),
+            Some(_) => i64::MAX,
+        }
+    }
+}
+
 impl Ledger {
     /// Returns the messages that a recipient of `route` should get now, at most one per alert name.
     pub fn due(&self, route: &Route, recipient: &Recipient, policy: &Policy, now_ms: i64) -> Vec<Message> {
         let mut messages = Vec::new();
         for (name, thread) in self.threads(route, recipient, policy, now_ms) {
-            let Thread { entries, delivered_at_ms, should_repeat, has_left_silence } = thread;
-            let has_news = entries.iter().any(|entry| entry.is_new);
-            let is_due = delivered_at_ms.is_none_or(|at_ms| {
-                // A time from a front whose clock was ahead must not hold back news.
-                if has_news || has_left_silence {
-                    (now_ms - at_ms).abs() >= route.group_interval_ms
-                } else {
-                    should_repeat && now_ms - at_ms >= route.repeat_interval_ms
-                }
-            });
-            if is_due && !entries.is_empty() {
+            if thread.due_ms(route, now_ms) <= now_ms {
+                let has_news = thread.has_news();
+                let Thread { entries, delivered_at_ms, .. } = thread;
                 let mut entries = Vec::from_iter(entries.into_iter().map(Entry::cloned));
                 entries.sort_by_key(|entry| (entry.key.started_at_ms, entry.key.fingerprint));
                 let id = message_id(route.destination.id, &entries, delivered_at_ms.filter(|_| !has_news));
@@ -72,6 +86,13 @@ impl Ledger {
             }
         }
         messages
+    }
+
+    /// Returns the time at which a recipient of `route` has its next message, unless the ledger or a silence changes before;
+    /// `i64::MAX` if there is none.
+    pub fn next_due_ms(&self, route: &Route, recipient: &Recipient, policy: &Policy, now_ms: i64) -> i64 {
+        let threads = self.threads(route, recipient, policy, now_ms);
+        threads.values().map(|thread| thread.due_ms(route, now_ms)).fold(i64::MAX, i64::min)
     }
 
     /// Returns the episodes whose start or end any recipient of `route` has yet to receive.
@@ -170,6 +191,5 @@ fn message_id(destination: u64, entries: &[Entry], repeats_ms: Option<i64>) -> u
     let words = entries.iter().flat_map(|Entry { key, stage, .. }| {
         [key.fingerprint, key.started_at_ms as u64, u64::from(*stage == Stage::Resolved)]
     });
-    let words = words.chain(repeats_ms.map(|ms| ms as u64));
-    words.fold(destination, |hash, word| xxh3_64_with_seed(&word.to_le_bytes(), hash))
+    hash_words(destination, words.chain(repeats_ms.map(|ms| ms as u64)))
 }

@@ -1,14 +1,13 @@
 //! Opens and ends the episodes of a ledger according to the states of the rules. All times are Unix milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
 use oteld_query::promql::Labels;
 
-use super::ledger::{Episode, EpisodeKey, Ledger, fingerprint};
+use super::ledger::{Episode, EpisodeKey, Ledger, fingerprint, hash_words, keys_of};
 use super::policy::Policy;
 use crate::group::Rule;
-use crate::state::{Alert, AlertState, RuleState};
+use crate::state::{Alert, AlertState, LATE_ANNOTATION, RuleState};
 
 /// Maximum number of open episodes per alert name. Further alerts wait until one ends.
 pub(crate) const OPEN_PER_NAME_MAX: usize = 1000;
@@ -54,11 +53,18 @@ pub struct Observer {
     default_interval_ms: i64,
     /// The time since which the alert of an open episode has been missing.
     missing_since_ms: BTreeMap<EpisodeKey, i64>,
+    is_settled: bool,
 }
 
 impl Observer {
     pub fn new(default_interval_ms: i64) -> Self {
-        Observer { default_interval_ms, missing_since_ms: BTreeMap::new() }
+        Observer { default_interval_ms, missing_since_ms: BTreeMap::new(), is_settled: false }
+    }
+
+    /// Returns whether the latest observation found the episodes and the firing alerts in agreement. If not, the mere passing
+    /// of time or of evaluations can change the ledger.
+    pub fn is_settled(&self) -> bool {
+        self.is_settled
     }
 
     /// Brings `ledger` up to date with all alerting rules of the tenant. Their states may be older than the ledger.
@@ -77,21 +83,28 @@ impl Observer {
             ledger.resolve(labels, alert, policy);
         }
 
+        self.is_settled = true;
         let mut open_counts = ledger.open_counts();
         let mut opened_names = BTreeSet::new();
         for (&labels, &(alert, evaluated_at_ms)) in &alerts {
-            let count = open_counts.entry(labels.get("alertname").to_owned()).or_default();
-            if alert.state() == AlertState::Firing
-                && *count < OPEN_PER_NAME_MAX
-                && policy.wants(labels, now_ms)
-                && ledger.open(labels, alert, evaluated_at_ms)
+            if alert.state() != AlertState::Firing || !policy.wants(labels, now_ms) || ledger.is_open(labels)
             {
+                continue;
+            }
+            let count = open_counts.entry(labels.get("alertname").to_owned()).or_default();
+            if *count >= OPEN_PER_NAME_MAX {
+                continue;
+            }
+            if ledger.open(labels, alert, evaluated_at_ms) {
                 *count += 1;
                 opened_names.insert(labels.get("alertname"));
+            } else {
+                self.is_settled = false;
             }
         }
-        let active = alerts.iter().filter(|(_, (alert, _))| alert.state() != AlertState::Inactive);
-        self.end_missing(ledger, &active.map(|(labels, _)| *labels).collect(), &opened_names, rules, now_ms);
+        let state_of =
+            |labels: &Labels| alerts.get(labels).map_or(AlertState::Inactive, |(of, _)| of.state());
+        self.end_missing(ledger, state_of, &opened_names, rules, now_ms);
         ledger.expire(now_ms);
     }
 
@@ -100,14 +113,17 @@ impl Observer {
     fn end_missing(
         &mut self,
         ledger: &mut Ledger,
-        active: &BTreeSet<&Labels>,
+        state_of: impl Fn(&Labels) -> AlertState,
         opened_names: &BTreeSet<&str>,
         rules: &[RuleOutcome<'_>],
         now_ms: i64,
     ) {
         let previous = std::mem::take(&mut self.missing_since_ms);
-        for (key, episode) in &mut ledger.episodes {
-            if episode.ended_at_ms.is_some() || active.contains(&episode.labels) {
+        for (key, episode) in ledger.episodes.iter_mut().filter(|(_, episode)| episode.ended_at_ms.is_none())
+        {
+            let state = state_of(&episode.labels);
+            self.is_settled &= state == AlertState::Firing;
+            if state != AlertState::Inactive {
                 continue;
             }
             let own_rules = Vec::from_iter(rules.iter().filter(|of| of.rule.name == episode.name()));
@@ -134,12 +150,43 @@ impl Observer {
     }
 }
 
-fn keys_of(labels: &Labels) -> RangeInclusive<EpisodeKey> {
-    let fingerprint = fingerprint(labels);
-    EpisodeKey { fingerprint, started_at_ms: i64::MIN }..=EpisodeKey { fingerprint, started_at_ms: i64::MAX }
+impl Alert {
+    /// Returns the first time at which the condition held, if the alert is announced as late.
+    pub fn late_since_ms(&self) -> Option<i64> {
+        let late_ms = self.late_ms.as_ref().filter(|_| !self.annotations.get(LATE_ANNOTATION).is_empty());
+        late_ms.map(|late_ms| late_ms.start)
+    }
 }
 
 impl Ledger {
+    /// Returns a hash of the alerts of some rules. While it stays the same, they give a [settled](Observer::is_settled)
+    /// observer nothing to do.
+    pub fn alert_digest<'a>(&self, states: impl Iterator<Item = &'a RuleState>, policy: &Policy) -> u64 {
+        let mut digest = 0;
+        for (labels, alert) in states.flat_map(|state| &state.alerts) {
+            if let Some(fired_at_ms) = alert.fired_at_ms
+                && (policy.has_route(labels) || self.is_open(labels))
+            {
+                let resolved_at_ms = alert.resolved_at_ms.unwrap_or(i64::MAX);
+                digest = hash_words(digest, [fingerprint(labels), fired_at_ms as u64, resolved_at_ms as u64]);
+            }
+        }
+        digest
+    }
+
+    /// Same as [`Ledger::alert_digest`], for the episodes.
+    pub fn episode_digest(&self) -> u64 {
+        let words = self.episodes.iter().flat_map(|(key, episode)| {
+            [key.fingerprint, key.started_at_ms as u64, episode.ended_at_ms.unwrap_or(i64::MAX) as u64]
+        });
+        hash_words(0, words)
+    }
+
+    fn is_open(&self, labels: &Labels) -> bool {
+        !self.episodes.is_empty()
+            && self.episodes.range(keys_of(labels)).any(|(_, of)| of.ended_at_ms.is_none())
+    }
+
     /// Opens an episode for a firing alert, unless it has one. Returns whether it did.
     fn open(&mut self, labels: &Labels, alert: &Alert, evaluated_at_ms: Option<i64>) -> bool {
         let ends =
@@ -179,6 +226,7 @@ impl Ledger {
             labels: labels.clone(),
             annotations: alert.annotations.clone(),
             queried: alert.queried.clone(),
+            late_since_ms: alert.late_since_ms(),
             ended_at_ms: alert.resolved_at_ms,
             deliveries: BTreeMap::new(),
             is_erased: false,
@@ -189,11 +237,11 @@ impl Ledger {
     }
 
     fn open_counts(&self) -> BTreeMap<String, usize> {
-        let mut counts = BTreeMap::new();
+        let mut counts = BTreeMap::<&str, usize>::new();
         for episode in self.episodes.values().filter(|episode| episode.ended_at_ms.is_none()) {
-            *counts.entry(episode.name().to_owned()).or_default() += 1;
+            *counts.entry(episode.name()).or_default() += 1;
         }
-        counts
+        counts.into_iter().map(|(name, count)| (name.to_owned(), count)).collect()
     }
 
     /// Returns a warning for each limit that may keep an alert from being announced.

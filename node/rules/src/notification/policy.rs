@@ -207,9 +207,19 @@ impl Policy {
         })
     }
 
+    /// Returns the first time after `now_ms` at which a silence begins or ends; `i64::MAX` if there is none.
+    pub fn next_change_ms(&self, now_ms: i64) -> i64 {
+        let times = self.silences.values().flat_map(|(silence, _)| [silence.start_ms, silence.end_ms]);
+        times.filter(|time_ms| *time_ms > now_ms).fold(i64::MAX, i64::min)
+    }
+
     /// Returns whether any destination would be told about an alert at a time.
     pub(super) fn wants(&self, labels: &Labels, time_ms: i64) -> bool {
-        self.routes.values().any(|route| self.selects(route, labels)) && !self.is_silenced(labels, time_ms)
+        self.has_route(labels) && !self.is_silenced(labels, time_ms)
+    }
+
+    pub(super) fn has_route(&self, labels: &Labels) -> bool {
+        self.routes.values().any(|route| self.selects(route, labels))
     }
 
     /// A built-in alert lacks the labels of the series that a selector may ask for, so all get one that none selects.

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use oteld_query::promql::Labels;
 use oteld_rules::{Alert, Group, Rule};
+use tokio::time::Instant;
 
 use super::Ruler;
 use super::delivery::{ClueSearch, Topic, latest_topics};
@@ -71,10 +73,7 @@ impl Announcements {
         let mut firing = BTreeMap::<&str, Vec<_>>::new();
         for Announcement { rule, labels, alert } in announcements {
             if let (Some(fired_at_ms), None) = (alert.fired_at_ms, alert.resolved_at_ms) {
-                firing
-                    .entry(&rule.name)
-                    .or_default()
-                    .push((fired_at_ms, Topic::of(labels, &alert.annotations)));
+                firing.entry(&rule.name).or_default().push((fired_at_ms, topic_of(labels, alert)));
             }
         }
         let mut previous = std::mem::take(&mut self.searches);
@@ -91,13 +90,16 @@ impl Announcements {
         }
     }
 
-    pub(super) fn running_searches(&self) -> Vec<Arc<ClueSearch>> {
-        self.searches
-            .values()
-            .map(|(_, search)| search)
-            .filter(|search| !search.has_ended())
-            .cloned()
-            .collect()
+    /// Returns whether new alerts should wait for their clues, if they can for `limit`. A paging service shows only the first
+    /// notification.
+    pub(super) fn await_clues(&self, limit: Duration) -> bool {
+        self.searches.values().any(|(_, search)| Instant::now() < search.awaited_until(limit))
+    }
+
+    /// Returns the searches whose clues can still change, each with its current revision.
+    pub(super) fn running_searches(&self) -> Vec<(Arc<ClueSearch>, u32)> {
+        let running = self.searches.values().filter(|(_, search)| !search.has_ended());
+        running.map(|(_, search)| (search.clone(), search.revision())).collect()
     }
 
     /// Returns the search for the clues of a firing alert, if it has one.
@@ -105,9 +107,13 @@ impl Announcements {
         &self,
         Announcement { rule, labels, alert }: &Announcement<'_>,
     ) -> Option<&ClueSearch> {
-        let (_, search) = self.searches.get(&(rule.name.clone(), Topic::of(labels, &alert.annotations)))?;
+        let (_, search) = self.searches.get(&(rule.name.clone(), topic_of(labels, alert)))?;
         alert.resolved_at_ms.is_none().then_some(&**search)
     }
+}
+
+fn topic_of(labels: &Labels, alert: &Alert) -> Topic {
+    Topic::of(labels, &alert.annotations, alert.late_since_ms())
 }
 
 /// Returns the firing and the recently resolved alerts, sorted by their labels.

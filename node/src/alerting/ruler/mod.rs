@@ -121,7 +121,7 @@ impl Ruler {
             ledger_path: config.node.data_dir.join("notifications"),
             saved_ledgers: watch::Sender::default(),
             saved_erasure_id: AtomicU64::default(),
-            clues: ClueCache::default(),
+            clues: ClueCache::new(rules.concurrency_max),
             transport: Transport::new(&env, rules)?,
             counters: Counters::default(),
             env,

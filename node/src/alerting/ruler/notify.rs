@@ -17,10 +17,9 @@ use tracing::{info, warn};
 
 use super::announcements::{Announcement, Announcements};
 use super::catalog::{Catalog, GroupId};
-use super::delivery::{CLUES_DELAY_MAX, ClueSearch, annotations_with, ascii_names, retry_after};
+use super::delivery::{ClueSearch, annotations_with, ascii_names, retry_after};
 use super::links::GraphedAlert;
 use super::resends::{Resends, Version};
-use super::states::Snapshot;
 use super::{Ruler, timestamp};
 use crate::config::{ConfigError, RulesConfig};
 use crate::tenancy::TENANT_HEADER;
@@ -142,19 +141,19 @@ impl Posted {
 struct Delivery {
     announcements: Announcements,
     resends: Resends,
-    /// The [`Snapshot::sequence`] of the last attempt's state; `None` if the attempt must be repeated.
+    /// The sequence of the last attempt's state; `None` if there is a later one, or the attempt must be repeated.
     sequence: Option<u64>,
     time: Option<Instant>,
-    /// The searches whose clues that attempt lacked.
-    awaited: Vec<Arc<ClueSearch>>,
+    /// The searches that were running during that attempt, with the revisions of their clues.
+    awaited: Vec<(Arc<ClueSearch>, u32)>,
     error: Option<String>,
 }
 
 impl Delivery {
-    fn is_current(&self, snapshot: &Snapshot, resend_interval: Duration) -> bool {
-        self.sequence == Some(snapshot.sequence)
-            && self.time.is_some_and(|time| time.elapsed() < resend_interval)
-            && !self.awaited.iter().any(|search| search.has_ended())
+    fn is_current(&self, now: Instant, resend_interval: Duration) -> bool {
+        self.sequence.is_some()
+            && self.time.is_some_and(|time| now < time + resend_interval)
+            && self.awaited.iter().all(|(search, revision)| search.revision() == *revision)
     }
 }
 
@@ -162,18 +161,41 @@ impl Ruler {
     /// Sends the due alerts of the owned groups after each evaluation, and at least once per `rules.resend_interval`.
     pub(super) async fn notify(self: &Arc<Self>, alertmanager: &Alertmanager) {
         let mut states = self.states.subscribe();
+        let mut catalogs = self.catalog.subscribe();
+        let mut assignments = self.ownership.changes();
         let mut deliveries = BTreeMap::<GroupId, Delivery>::new();
+        let mut sequence = 0;
         let mut backoff = RETRY_BACKOFF;
         let mut was_failing = false;
         loop {
-            if let Err(retry_after) = self.send_due(alertmanager, &mut deliveries).await {
+            // Only a change of the groups or of their owners concerns more than the latest states.
+            let is_reassigned = assignments.borrow_and_update().has_changed();
+            let is_redefined = catalogs.borrow_and_update().has_changed();
+            let catalog = self.catalog();
+            let is_owned = |id: &GroupId| catalog.groups.contains_key(id) && self.owns(id);
+            if is_reassigned || is_redefined {
+                deliveries.retain(|id, _| is_owned(id));
+                sequence = 0;
+            }
+            let changes = self.states.borrow().changes_after(sequence);
+            for snapshot in changes {
+                sequence = snapshot.sequence;
+                if is_owned(&snapshot.id) {
+                    let delivery = deliveries.entry(snapshot.id.clone()).or_default();
+                    delivery.sequence.take_if(|sent| *sent != sequence);
+                }
+            }
+
+            if let Err(retry_after) = self.send_due(alertmanager, &catalog, &mut deliveries).await {
                 // After a longer pause, the alerts could expire.
                 let retry_after = retry_after.min(self.config.resend_interval);
                 sleep(backoff.next_delay(&self.env.random).max(retry_after)).await;
             } else {
                 backoff.reset();
                 sleep(SCAN_INTERVAL_MIN).await;
-                _ = timeout(SCAN_INTERVAL_MAX, states.changed()).await;
+                if deliveries.values().all(|delivery| delivery.sequence.is_some()) {
+                    _ = timeout(SCAN_INTERVAL_MAX, states.changed()).await;
+                }
             }
             let error = deliveries.values().find_map(|delivery| delivery.error.as_ref());
             match (error, std::mem::replace(&mut was_failing, error.is_some())) {
@@ -193,17 +215,28 @@ impl Ruler {
     async fn send_due(
         self: &Arc<Self>,
         alertmanager: &Alertmanager,
+        catalog: &Catalog,
         deliveries: &mut BTreeMap<GroupId, Delivery>,
     ) -> Result<(), Duration> {
-        let catalog = self.catalog();
-        deliveries.retain(|id, _| catalog.groups.contains_key(id) && self.owns(id));
-        self.await_clues(&catalog, deliveries).await;
-        let mut groups = Vec::from_iter(&catalog.groups);
-        groups.sort_by_cached_key(|(id, _)| deliveries.get(id).and_then(|delivery| delivery.time));
-        for (id, group) in groups {
-            let Some(snapshot) = self.due_state(id, deliveries) else { continue };
+        let now = Instant::now();
+        let due = deliveries.iter().filter(|(_, of)| !of.is_current(now, self.config.resend_interval));
+        for (_, id) in BTreeSet::from_iter(due.map(|(id, delivery)| (delivery.time, id.clone()))) {
+            let snapshot = self.states.borrow().get(&id).filter(|_| self.owns(&id));
+            let (Some(group), Some(snapshot)) = (catalog.groups.get(&id), snapshot) else {
+                deliveries.remove(&id);
+                continue;
+            };
             let delivery = deliveries.entry(id.clone()).or_default();
+            delivery.sequence = None;
+            // An alert that begins and ends during the wait would never be sent as firing.
+            let delay = Duration::from_millis(self.interval_ms(group) as u64 / 4);
+            if delivery.announcements.await_clues(delay) {
+                continue;
+            }
             let announcements = delivery.announcements.update(self, group, &snapshot);
+            if delivery.announcements.await_clues(delay) {
+                continue;
+            }
             delivery.awaited = delivery.announcements.running_searches();
             let error = self.send_changes(alertmanager, &id.tenant, &announcements, delivery).await.err();
             let pause = error.as_ref().filter(|error| !error.is_rejection).map(|error| error.retry_after);
@@ -213,32 +246,6 @@ impl Ruler {
             pause.map_or(Ok(()), Err)?;
         }
         Ok(())
-    }
-
-    /// Returns the state of a group if this front must send it now.
-    fn due_state(&self, id: &GroupId, deliveries: &BTreeMap<GroupId, Delivery>) -> Option<Arc<Snapshot>> {
-        let snapshot = self.states.borrow().get(id)?;
-        let is_current =
-            deliveries.get(id).is_some_and(|of| of.is_current(&snapshot, self.config.resend_interval));
-        (!is_current && self.owns(id)).then_some(snapshot)
-    }
-
-    /// Gives new alerts a moment to get their clues, because a paging service shows only the first notification.
-    async fn await_clues(self: &Arc<Self>, catalog: &Catalog, deliveries: &mut BTreeMap<GroupId, Delivery>) {
-        let mut searches = Vec::new();
-        let mut delay = CLUES_DELAY_MAX;
-        for (id, group) in &catalog.groups {
-            // An alert that begins and ends during the wait would never be sent as firing.
-            delay = delay.min(Duration::from_millis(self.interval_ms(group) as u64 / 4));
-            if let Some(snapshot) = self.due_state(id, deliveries) {
-                let announcements = &mut deliveries.entry(id.clone()).or_default().announcements;
-                announcements.update(self, group, &snapshot);
-                searches.extend(announcements.running_searches());
-            }
-        }
-        for search in searches {
-            search.wait(delay).await;
-        }
     }
 
     /// Sends those alerts of a group that have changed, or are due for a resend.
@@ -251,7 +258,6 @@ impl Ruler {
     ) -> Result<(), SendError> {
         let current = BTreeSet::from_iter(announcements.iter().map(|announcement| announcement.labels));
         delivery.resends.retain(|labels| current.contains(labels));
-        let links = self.links(tenant, "");
         let mut alerts = Vec::new();
         let mut versions = Vec::new();
         for announcement in announcements {
@@ -259,7 +265,7 @@ impl Ruler {
             let version = Version {
                 fired_at_ms: announcement.alert.fired_at_ms,
                 resolved_at_ms: announcement.alert.resolved_at_ms,
-                has_clues: search.is_some_and(|search| !search.evidence(&links).is_empty()),
+                clues_revision: search.map_or(0, ClueSearch::revision),
             };
             if delivery.resends.is_due(announcement.labels, version, self.config.resend_interval) {
                 alerts.push(self.posted(tenant, announcement, search));

@@ -77,9 +77,11 @@ impl Ruler {
                     Err(error) => warn!(%error, peer = node.name, "cannot decode a record of notifications"),
                 }
             }
+            let has_states = !states.is_empty();
             let decode =
                 move || Vec::from_iter(states.iter().map(|state| rmp_serde::from_slice::<Snapshot>(state)));
-            for decoded in self.env.tasks.blocking(decode).await {
+            let snapshots = if has_states { self.env.tasks.blocking(decode).await } else { Vec::new() };
+            for decoded in snapshots {
                 match decoded {
                     Ok(snapshot) => self.store_state(snapshot),
                     Err(error) => warn!(%error, peer = node.name, "cannot decode the state of a rule group"),
@@ -107,7 +109,8 @@ impl ruler_server::Ruler for Ruler {
             .unwrap_or(Cursor { incarnation, ..Cursor::default() });
         let mut changes = self.states.borrow().changes_after(next.sequence).into_iter();
         let mut changed_ledgers = self.ledgers.borrow().changes_after(next.ledger_sequence).into_iter();
-        let encode = move || {
+        let is_empty = changes.len() + changed_ledgers.len() == 0;
+        let mut encode = move || {
             let mut states = Vec::new();
             let mut bytes = 0;
             while bytes < REPLY_BYTES
@@ -132,6 +135,6 @@ impl ruler_server::Ruler for Ruler {
             let has_more = changes.len() + changed_ledgers.len() > 0;
             PullReply { is_ready, states, ledgers, next: Some(next), has_more }
         };
-        Ok(Response::new(self.env.tasks.blocking(encode).await))
+        Ok(Response::new(if is_empty { encode() } else { self.env.tasks.blocking(encode).await }))
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub(super) struct Version {
     pub fired_at_ms: Option<i64>,
     pub resolved_at_ms: Option<i64>,
-    pub has_clues: bool,
+    pub clues_revision: u32,
 }
 
 /// The alerts of one group that one Alertmanager has accepted, and when.
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     const INTERVAL: Duration = Duration::from_mins(1);
-    const FIRING: Version = Version { fired_at_ms: Some(1), resolved_at_ms: None, has_clues: false };
+    const FIRING: Version = Version { fired_at_ms: Some(1), resolved_at_ms: None, clues_revision: 0 };
 
     #[tokio::test(start_paused = true)]
     async fn an_unchanged_alert_is_resent_once_per_interval() {
@@ -72,7 +72,7 @@ mod tests {
         let mut resends = Resends::default();
         resends.record(&labels, FIRING, true);
         for version in
-            [resolved, Version { fired_at_ms: Some(3), ..FIRING }, Version { has_clues: true, ..FIRING }]
+            [resolved, Version { fired_at_ms: Some(3), ..FIRING }, Version { clues_revision: 1, ..FIRING }]
         {
             assert!(resends.is_due(&labels, version, INTERVAL));
         }

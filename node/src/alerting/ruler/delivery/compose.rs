@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use oteld_query::promql::Labels;
-use oteld_rules::notification::{Destination, Entry, Message, Route, Stage};
+use oteld_rules::notification::{Destination, Entry, Episode, Message, Route, Stage};
 use oteld_rules::{AlertState, Rule};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -21,15 +21,16 @@ use crate::alerting::ruler::{Ruler, TENANT_LABEL};
 /// The caller of a test waits for its outcome, by default for 30 s.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The number of a recipient's messages whose clues are searched for at once.
-const PREPARED_MESSAGES_MAX: usize = 8;
-
 /// What the rules currently say about the alerts of one name.
 #[derive(Default)]
 struct Current {
     first_rule: Option<Arc<Rule>>,
     /// The annotations of the firing alerts, and the rule of each.
     firing: BTreeMap<Labels, (Labels, Arc<Rule>)>,
+}
+
+fn topic_of(episode: &Episode) -> Topic {
+    Topic::of(&episode.labels, &episode.annotations, episode.late_since_ms)
 }
 
 impl Ruler {
@@ -56,7 +57,7 @@ impl Ruler {
                 ended_at_ms: episode.ended_at_ms,
             };
             let fingerprint = xxh3_64_with_seed(tenant.as_bytes(), key.fingerprint);
-            let clues = evidence.get(&Topic::of(&episode.labels, &episode.annotations));
+            let clues = evidence.get(&topic_of(episode));
             NotifiedAlert {
                 id: xxh3_64_with_seed(&key.started_at_ms.to_le_bytes(), fingerprint),
                 fingerprint,
@@ -170,18 +171,15 @@ impl Ruler {
         current
     }
 
-    /// Starts the searches for the due messages of a recipient. It gets one at a time, so their delays would otherwise add up.
-    pub(super) fn prepare_clues(self: &Arc<Self>, tenant: &str, messages: &[Message]) {
-        for message in messages.iter().take(PREPARED_MESSAGES_MAX) {
-            self.searches_of(tenant, message);
-        }
+    /// Starts the searches for the clues of a message, and returns the time until which it would wait for them.
+    pub(super) fn prepare_clues(self: &Arc<Self>, tenant: &str, message: &Message) -> Option<Instant> {
+        self.searches_of(tenant, message).iter().map(|(_, search)| search.awaited_until(Duration::MAX)).max()
     }
 
     /// Returns the searches for the alerts that began last.
     fn searches_of(self: &Arc<Self>, tenant: &str, message: &Message) -> Vec<(Topic, Arc<ClueSearch>)> {
         let open = message.entries.iter().filter(|entry| entry.episode.ended_at_ms.is_none());
-        let alerts =
-            open.map(|of| (of.key.started_at_ms, Topic::of(&of.episode.labels, &of.episode.annotations)));
+        let alerts = open.map(|of| (of.key.started_at_ms, topic_of(&of.episode)));
         let searches = latest_topics(alerts.collect()).into_iter().map(|(topic, fired_ms)| {
             let search = self.clue_search(tenant, &topic, fired_ms);
             (topic, search)

@@ -1,4 +1,4 @@
-//! Finds the messages that are due in the tenants that this front owns, and sends one at a time to each recipient.
+//! Sends the messages that are due, one at a time to each recipient.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,39 +8,22 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_cluster::state::AlertingItem;
-use oteld_env::mutant::PLANTED;
 use oteld_env::{Backoff, Random, mutant};
-use oteld_rules::RuleKind;
-use oteld_rules::notification::{Entry, Ledger, Message, Observer, Policy, Route, RuleOutcome, Stage};
-use tokio::time::{Instant, sleep, timeout};
+use oteld_rules::notification::Message;
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
-use xxhash_rust::xxh3::xxh3_64;
 
+use super::scan::{Due, LaneId, Scanner};
 use super::transport::{CONNECTIONS_MAX, request_interval};
 use crate::alerting::ruler::{Catalog, Ruler};
 
-const SCAN_INTERVAL: Duration = Duration::from_millis(500);
-/// A scan starts one message for each recipient, so the next follows this soon after a delivery.
-const BURST_SCAN_DELAY: Duration = Duration::from_millis(25);
+/// The changes within this time after a scan share the next one.
+const SCAN_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The number of a recipient's messages whose clues are searched for at once.
+const PREPARED_MESSAGES_MAX: usize = 32;
 /// A message waits this long for the file of the ledgers, so that its ids survive a crash. A broken disk must not stop it.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-
-/// A recipient, by the names of its tenant and its destination, and its own id.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct LaneId {
-    tenant: String,
-    destination: String,
-    recipient: u64,
-}
-
-/// The messages that one recipient should get now.
-struct Due {
-    id: LaneId,
-    catalog: Arc<Catalog>,
-    /// Sorted by the name of their alerts.
-    messages: Vec<Message>,
-}
 
 /// The end of an attempt.
 #[derive(Default)]
@@ -72,22 +55,34 @@ impl Lane {
         }
     }
 
-    /// Selects the message to send now, and marks the lane as busy.
-    fn begin(&mut self, destination: Option<&AlertingItem>, messages: Vec<Message>) -> Option<Message> {
+    /// Returns the message that is in turn, among those that wait least for their clues. `prepare` starts their searches, so
+    /// that the delays do not add up. `messages` are sorted by name.
+    fn select(
+        &self,
+        mut messages: Vec<Message>,
+        prepare: impl Fn(&Message) -> Option<Instant>,
+    ) -> Option<Message> {
+        let now = Instant::now();
+        let previous = messages.partition_point(|message| message.name <= self.last_name);
+        messages.rotate_left(previous);
+        let candidates = messages.into_iter().take(PREPARED_MESSAGES_MAX);
+        candidates.min_by_key(|message| prepare(message).max(Some(now)))
+    }
+
+    /// Marks the lane as busy with `message`, unless it must wait. Returns whether it did.
+    fn begin(&mut self, destination: Option<&AlertingItem>, message: &Message) -> bool {
         if self.is_busy {
-            return None;
+            return false;
         }
         if self.destination.as_ref() != destination {
             *self = Lane::new(destination);
         }
         if Instant::now() < self.not_before {
-            return None;
+            return false;
         }
-        let next = messages.iter().position(|message| message.name > self.last_name).unwrap_or(0);
-        let message = messages.into_iter().nth(next)?;
         self.is_busy = true;
         self.last_name.clone_from(&message.name);
-        Some(message)
+        true
     }
 
     fn end(&mut self, Outcome { is_delivered, mut pause }: Outcome, random: &Random) {
@@ -107,21 +102,6 @@ fn busy_count(lanes: &BTreeMap<LaneId, Lane>, id: &LaneId) -> usize {
     lanes.range(siblings).filter(|(_, lane)| lane.is_busy).count()
 }
 
-/// Removes what the planted bugs lose from a message. Returns whether anything is left.
-fn survives_mutants(message: &mut Message, ledger: &Ledger, route: &Route, policy: &Policy) -> bool {
-    message.entries.retain(|Entry { key, stage, episode, .. }| {
-        let is_lost = *stage == Stage::Firing
-            && episode.ended_at_ms.is_some()
-            && mutant("ended-episode-dropped")
-            || policy.is_silenced(&episode.labels, key.started_at_ms) && mutant("silence-outlasts-its-end");
-        !is_lost
-    });
-    let is_blocked = ledger.failures(route).is_some()
-        && ledger.failure(&message.recipient).is_none()
-        && mutant("failing-address-blocks-others");
-    !is_blocked && !message.entries.is_empty()
-}
-
 impl Ruler {
     /// Delivers notifications. A cluster without destinations causes no work.
     pub(in crate::alerting::ruler) async fn deliver(self: &Arc<Self>) {
@@ -134,92 +114,66 @@ impl Ruler {
     }
 
     async fn dispatch(self: &Arc<Self>) {
-        let mut observers = BTreeMap::new();
+        let mut scanner = Scanner::default();
         let mut lanes = BTreeMap::<LaneId, Lane>::new();
         let mut attempts = FuturesUnordered::new();
+        let mut states = self.states.subscribe();
+        let mut ledgers = self.ledgers.subscribe();
+        let mut catalogs = self.catalog.subscribe();
+        let mut assignments = self.ownership.changes();
+        let mut earliest = Instant::now();
         loop {
-            // No attempt ends between the scan and the start of the next, which would repeat its message.
-            let ruler = self.clone();
-            let mut due;
-            (due, observers) = self.env.tasks.blocking(move || (ruler.scan(&mut observers), observers)).await;
+            let checked = Instant::now();
+            let outdated = if checked < earliest { BTreeSet::new() } else { scanner.outdated(self) };
+            let mut due = Vec::new();
+            if !outdated.is_empty() {
+                // No attempt ends between the scan and the start of the next, which would repeat its message.
+                let ruler = self.clone();
+                let tenants = outdated.clone();
+                (due, scanner) =
+                    self.env.tasks.blocking(move || (scanner.scan(&ruler, &tenants), scanner)).await;
+                earliest = Instant::now() + SCAN_PAUSE_MIN;
+            }
+            let now = Instant::now();
             let due_ids = BTreeSet::from_iter(due.iter().map(|due| &due.id));
-            lanes.retain(|id, lane| lane.is_busy || Instant::now() < lane.not_before || due_ids.contains(id));
+            lanes.retain(|id, lane| {
+                let may_be_due = scanner.has(&id.tenant) && !outdated.contains(&id.tenant);
+                lane.is_busy || now < lane.not_before || may_be_due || due_ids.contains(id)
+            });
             // The recipients of a destination take turns.
             due.sort_by_key(|due| lanes.get(&due.id).map(|lane| lane.not_before));
             for Due { id, catalog, messages } in due {
-                self.prepare_clues(&id.tenant, &messages);
                 let destination = catalog.destination(&id.tenant, &id.destination);
                 let has_connection = busy_count(&lanes, &id) < CONNECTIONS_MAX;
                 let lane = lanes.entry(id.clone()).or_insert_with(|| Lane::new(destination));
-                if has_connection && let Some(message) = lane.begin(destination, messages) {
+                let message = lane.select(messages, |message| self.prepare_clues(&id.tenant, message));
+                if let Some(message) =
+                    message.filter(|message| has_connection && lane.begin(destination, message))
+                {
                     attempts.push(async move {
                         let outcome = self.attempt(&id, &catalog, &message).await;
                         (id, outcome)
                     });
+                } else if now < lane.not_before {
+                    scanner.repeat_at(&id.tenant, lane.not_before);
                 }
             }
 
-            let mut pause = std::pin::pin!(sleep(SCAN_INTERVAL));
-            loop {
-                tokio::select! {
-                    biased;
-                    Some((id, outcome)) = attempts.next() => {
-                        if outcome.is_delivered {
-                            let deadline = pause.deadline().min(Instant::now() + BURST_SCAN_DELAY);
-                            pause.as_mut().reset(deadline);
-                        }
-                        lanes.get_mut(&id).expect("a busy lane is retained").end(outcome, &self.env.random);
-                    }
-                    () = &mut pause => break,
+            // A change during the pause after a scan is noticed at its end.
+            let wake = if checked < earliest { earliest } else { scanner.next_check(self.now_ms()) };
+            tokio::select! {
+                biased;
+                Some((id, outcome)) = attempts.next() => {
+                    lanes.get_mut(&id).expect("a busy lane is retained").end(outcome, &self.env.random);
+                    scanner.repeat_at(&id.tenant, Instant::now());
                 }
-            }
-        }
-    }
-
-    /// Updates the ledgers of the tenants that this front owns, and returns their due messages.
-    fn scan(&self, observers: &mut BTreeMap<String, Observer>) -> Vec<Due> {
-        let catalog = self.catalog();
-        let now_ms = self.now_ms();
-        let has_destinations = |tenant: &str| !catalog.policy(tenant).routes.is_empty();
-        self.ledgers.send_if_modified(|table| table.retain(has_destinations, now_ms));
-        let is_owned =
-            |tenant: &str| has_destinations(tenant) && self.ownership.owns(xxh3_64(tenant.as_bytes()));
-        observers.retain(|tenant, _| is_owned(tenant));
-
-        let mut due = Vec::new();
-        for (tenant, policy) in catalog.policies.iter().filter(|(tenant, _)| is_owned(tenant)) {
-            let groups = catalog.of_tenant(tenant).map(|(id, group)| (group, self.states.borrow().get(id)));
-            let groups = Vec::from_iter(groups);
-            let mut rules = Vec::new();
-            for (group, snapshot) in &groups {
-                for (key, rule) in group.keyed_rules().filter(|(_, rule)| rule.kind == RuleKind::Alerting) {
-                    let state = snapshot.as_ref().and_then(|snapshot| snapshot.state.rules.get(&key));
-                    rules.push(RuleOutcome { rule, interval_ms: self.interval_ms(group), state });
-                }
-            }
-            let new_observer = || Observer::new(self.config.interval.as_millis() as i64);
-            let observer = observers.entry(tenant.clone()).or_insert_with(new_observer);
-            self.change_ledger(tenant, |ledger| observer.observe(ledger, &rules, policy, now_ms));
-
-            let known = self.ledgers.borrow().get(tenant);
-            for (name, route) in &policy.routes {
-                for recipient in &route.recipients {
-                    let mut messages = known.ledger.due(route, recipient, policy, now_ms);
-                    if PLANTED {
-                        messages
-                            .retain_mut(|message| survives_mutants(message, &known.ledger, route, policy));
-                    }
-                    let id =
-                        LaneId { tenant: tenant.clone(), destination: name.clone(), recipient: recipient.id };
-                    due.extend((!messages.is_empty()).then(|| Due {
-                        id,
-                        catalog: catalog.clone(),
-                        messages,
-                    }));
-                }
+                () = sleep_until(wake) => {}
+                _ = states.changed(), if scanner.has_tenants() => {}
+                _ = ledgers.changed() => {}
+                _ = catalogs.changed() => {}
+                _ = assignments.changed() => {}
             }
         }
-        due
     }
 
     /// Sends a message once, and records the outcome in the ledger.
@@ -268,5 +222,30 @@ impl Ruler {
             warn!(tenant, destination, address = recipient.address, %error, "cannot send a notification; retrying");
         }
         Outcome { is_delivered: false, pause: request_interval(channel).max(error.retry_after()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_rules::notification::Recipient;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn messages_take_turns_unless_they_await_their_clues() {
+        let message = |name: &str| Message {
+            id: 0,
+            recipient: Recipient { id: 0, address: None },
+            name: name.to_owned(),
+            entries: Vec::new(),
+        };
+        let lane = Lane { last_name: "a".to_owned(), ..Lane::new(None) };
+        let selected = |seconds: [u64; 3]| {
+            let prepare = |of: &Message| {
+                Some(Instant::now() + Duration::from_secs(seconds[usize::from(of.name.as_bytes()[0] - b'a')]))
+            };
+            lane.select(["a", "b", "c"].map(message).into(), prepare).unwrap().name
+        };
+        assert_eq!([[0, 0, 0], [0, 1, 0], [1, 3, 2]].map(selected), ["b", "c", "a"]);
     }
 }
