@@ -312,7 +312,13 @@ impl TimestampParser {
         let utc = |time: u64| DateTime::from_timestamp_nanos(time as i64).naive_utc();
         let around = |time: NaiveDateTime| (time.year() - 1..=time.year() + 1).filter_map(in_year);
         let modified = utc(self.modified_unix_nano);
-        let is_written = |time: &NaiveDateTime| *time <= modified + TimeDelta::days(1);
+        let written_until = modified + TimeDelta::days(1);
+        // `--year` overrides the modification time, and a later line disproves it.
+        let is_modified_trusted =
+            self.options.year.is_none() && previous.is_none_or(|previous| utc(previous) <= written_until);
+        let is_written = |time: &NaiveDateTime| {
+            if is_modified_trusted { *time <= written_until } else { time.date() <= self.latest_date }
+        };
         // It allows for lines that are out of order, and for the zone.
         let slack = TimeDelta::days(30);
         parsed.to_naive_datetime_with_offset(0).ok().or_else(|| {
@@ -636,6 +642,22 @@ mod tests {
         let time =
             parser(Parsing::default()).parse("Nov  5 00:00:00 host sshd: one", parse_moment("2024-01-20"));
         assert_eq!(time, parse_moment("2023-11-05"));
+    }
+
+    #[test]
+    fn an_outdated_modification_time_moves_no_line_back() {
+        let moment = |text| parse_moment(text).unwrap();
+        for (year, modified, now, expected) in [
+            (Some(2023), "2023-02-01", "2024-02-01", "2023-06-05"),
+            (Some(2023), "1980-01-01", "2024-02-01", "2023-06-05"),
+            (None, "2023-01-01", "2024-02-01", "2023-06-05"),
+            (Some(2023), "2023-02-01", "2023-02-01", "2022-06-05"),
+        ] {
+            let options = Parsing { year, ..Parsing::default() };
+            let parser = TimestampParser::new(options, moment(modified), moment(now));
+            let time = parser.parse("Jun  5 00:00:00 host sshd: one", parse_moment("2023-01-20"));
+            assert_eq!(time, parse_moment(expected), "{year:?} {modified} {now}");
+        }
     }
 
     #[test]
