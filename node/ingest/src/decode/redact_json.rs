@@ -1,4 +1,4 @@
-//! Applies the rules for keys to a string that is a JSON object or array, such as a structured log line.
+//! Applies the rules for keys to the JSON in a string, such as a structured log line, also after other text.
 //!
 //! The rest of the text stays as it is. A line that is cut off or malformed is redacted as far as it is JSON.
 
@@ -26,13 +26,39 @@ impl Decoder<'_> {
 
 fn redact(redactor: &Redactor, path: &str, text: &str, depth: usize) -> Option<String> {
     let mut lexer = Lexer::new(text);
-    if !matches!(lexer.peek(), Some(b'{' | b'[')) {
-        return None;
+    let mut next =
+        if matches!(lexer.peek(), Some(b'{' | b'[')) { Some(0) } else { Some(find_json(text, 0)?) };
+    let mut rewriter =
+        Rewriter { redactor, text, lexer, path: path.to_owned(), output: String::new(), copied: 0 };
+    while let Some(start) = next {
+        rewriter.lexer.rewind(start);
+        rewriter.path.truncate(path.len());
+        // Even a malformed value advances the lexer, so the time is linear.
+        _ = rewriter.value(None, depth);
+        next = find_json(text, rewriter.lexer.position());
     }
-    let path = path.to_owned();
-    let mut rewriter = Rewriter { redactor, text, lexer, path, output: String::new(), copied: 0 };
-    _ = rewriter.value(None, depth);
     (rewriter.copied > 0).then(|| rewriter.output + &text[rewriter.copied..])
+}
+
+/// Returns the start of the next JSON object at or after `from`, or of the quoted string that escapes one, as in logfmt.
+fn find_json(text: &str, from: usize) -> Option<usize> {
+    let rest = &text[from..];
+    let mut quotes =
+        rest.match_indices('"').map(|(at, _)| at).filter(|at| !rest[..*at].ends_with('\\')).peekable();
+    let mut last_quote = None;
+    let found = rest.match_indices('{').find_map(|(brace, _)| {
+        match rest[brace + 1..].trim_ascii_start().as_bytes() {
+            [b'"', ..] => Some(brace),
+            [b'\\', ..] => {
+                while let Some(quote) = quotes.next_if(|quote| *quote < brace) {
+                    last_quote = Some(quote);
+                }
+                last_quote
+            }
+            _ => None,
+        }
+    });
+    found.map(|at| from + at)
 }
 
 /// Copies a text while it replaces parts of it.

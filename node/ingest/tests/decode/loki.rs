@@ -200,6 +200,31 @@ fn json_line_keeps_its_text_beside_the_redacted_fields() {
 }
 
 #[test]
+fn json_is_redacted_anywhere_in_a_line() {
+    for prefix in [
+        "2026-12-18T10:00:00Z stdout F ",
+        "[INFO] ",
+        "[1] é {main} ",
+        "a \"quote ",
+        r#"{"a":1} "#,
+        r#"{"a":? "#,
+    ] {
+        for (json, expected) in [
+            (r#"{"password":"x","a":1} done"#, r#"{"a":1} done"#),
+            (r#"body=[{ "card": {"number": 4} }]"#, r#"body=[{ "card": {} }]"#),
+            (r#"{"password":1} and {"password":2}"#, "{} and {}"),
+            (r#"{"card":{"a":? {"number":4}"#, r#"{"card":{"a":? {"number":4}"#),
+            (r#"msg="got {a} \"b\" {\"password\":\"x\"}" c=1"#, r#"msg="got {a} \"b\" {}" c=1"#),
+            (r#"{"log":"I {\"password\":\"x\"}"}"#, r#"{"log":"I {}"}"#),
+            (r#"{"a":1,"password":"cut of"#, r#"{"a":1***"#),
+            (r#"{password} {"password"="x"}"#, r#"{password} {"password"="x"}"#),
+        ] {
+            assert_eq!(redacted_line(&format!("{prefix}{json}")), format!("{prefix}{expected}"));
+        }
+    }
+}
+
+#[test]
 fn json_lines_are_redacted_like_their_parsed_form() {
     fn generate(random: &Random, depth: usize) -> Value {
         let count = random.in_range(0..4);
