@@ -190,12 +190,22 @@ impl Planner<'_> {
             Setting::Named { name, value } => self.named(name, value),
             Setting::Tokens(tokens) => return self.tokens(tokens),
         };
-        if self.record(&setting.to_string(), decision)
-            && let Setting::Sampling { tenant, policy } = setting
-            && self.target.state.sampling_policy(tenant) != **policy
-        {
+        if !self.record(&setting.to_string(), decision) {
+            return;
+        }
+        let is_deferred = match setting {
+            Setting::Sampling { tenant, policy } => self.target.state.sampling_policy(tenant) != **policy,
+            Setting::RuleFile { .. } => self.lacks_rows(),
+            _ => false,
+        };
+        if is_deferred {
             self.plan.outcome.deferred.push(setting.clone());
         }
+    }
+
+    /// Returns whether the rows of the backup have yet to be restored.
+    fn lacks_rows(&self) -> bool {
+        self.request.step != RestoreStep::AfterRows
     }
 
     /// Adds a change to the plan, or records why it is dropped. Returns whether it was added.
@@ -223,6 +233,10 @@ impl Planner<'_> {
         let bytes = rmp_serde::to_vec_named(&command).expect("serializing a command cannot fail").len();
         let state = &mut self.target.state;
         state.apply(state.changed_at + 1, command.clone())?;
+        // Rules would take the missing rows for an outage, so their files are only checked.
+        if matches!(command, Command::SetRuleFiles { .. }) && self.lacks_rows() {
+            return Ok(());
+        }
         let joined_bytes =
             self.entry_bytes.map(|so_far| so_far + bytes).filter(|sum| *sum <= CHANGE_BYTES_MAX);
         match self.plan.entries.last_mut().filter(|_| joined_bytes.is_some()) {
@@ -423,7 +437,7 @@ impl Planner<'_> {
         } else {
             (current != Policy::default() && current != without_tail).then(|| DIFFERS.to_owned())
         };
-        let is_deferred = new_tail.is_some() && self.request.step != RestoreStep::AfterRows;
+        let is_deferred = new_tail.is_some() && self.lacks_rows();
         let command = Command::SetSampling {
             tenant: tenant.to_owned(),
             expect: current.into(),
@@ -512,7 +526,8 @@ impl Planner<'_> {
         oteld_rules::decode(&content).map_err(DropReason::corrupt)?;
         let files = [(name.to_owned(), Some(content))].into();
         let command = Command::SetRuleFiles { tenant: tenant.to_owned(), files, expect: BTreeMap::new() };
-        Ok(Some(Change { command, value: None, objection: here.map(|_| DIFFERS.to_owned()) }))
+        let value = self.lacks_rows().then(|| "its rules start after the rows are restored".to_owned());
+        Ok(Some(Change { command, value, objection: here.map(|_| DIFFERS.to_owned()) }))
     }
 
     fn saved_item(&self, tenant: &str, name: &str, json: &str) -> Decision {

@@ -177,6 +177,7 @@ fn new_cluster_gets_every_setting_and_the_same_floors() {
     assert!(!format!("{:?}", outcome.changes).contains("hunter2"));
     let policy = target.state.sampling_policy("bank");
     assert!(policy.head.is_some() && policy.tail.is_none(), "tail sampling waits for the rows");
+    assert!(target.state.rule_files.is_empty(), "rules wait for the rows");
     let settings = outcome.deferred;
     target.restore(&RestoreSettings { settings, step: RestoreStep::AfterRows, ..source.backup() });
 

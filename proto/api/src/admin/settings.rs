@@ -250,9 +250,9 @@ pub enum RestoreStep {
     PlanRowsOnly,
     /// Changes nothing, and returns what `BeforeRows` would do.
     Plan,
-    /// Restores the settings, except tail sampling, which would process windows that lack part of their spans.
+    /// Restores the settings, except rule files and tail sampling, which would judge incomplete data.
     BeforeRows,
-    /// Restores the settings, including tail sampling.
+    /// Restores all settings.
     AfterRows,
 }
 
