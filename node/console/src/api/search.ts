@@ -1,16 +1,13 @@
 // Turns the parameters of a search into a query.
-import { assembleSearch, decodeSearch, EMPTY_SEARCH, SIGNALS, splitBase } from "../model/search";
+import { assembleSearch, decodeSearch, SIGNALS, splitQuery } from "../model/search";
 import type { Search, SearchParams, Signal, Translation } from "../model/search";
 import { all, andThen, constant, get, map, type Query } from "./http";
 
 /** Needs no request unless there are terms. */
 export function resolveSearch(signal: Signal, params: SearchParams): Query<Search> {
-  const parts = splitBase(signal, params.q);
-  if (!parts) return constant(assembleSearch(signal, { ...EMPTY_SEARCH, q: params.q }));
-
-  const terms: Query<Translation | undefined> = params.text.trim()
-    ? get("/api/v1/search/translate", { signal, q: params.text, base: parts.base })
-    : constant(undefined);
+  const bases = params.text.trim() ? splitQuery(signal, params.q).bases : [];
+  const translate = (base: string) => get<Translation>("/api/v1/search/translate", { signal, q: params.text, base });
+  const terms = all<Translation[]>(...bases.map(translate));
   const source: Query<Search | undefined> = params.of
     ? resolveSearch(SIGNALS[signal].other, decodeSearch(params.of))
     : constant(undefined);

@@ -3,7 +3,7 @@ import { ERROR_MESSAGE, EVENT_NAME, EXCEPTION_TYPE, PLACEHOLDERS } from "./conve
 import { ERROR_LEVELS, labelsOf } from "./errors";
 import type { Labels } from "./series";
 import { INTERVAL } from "./source";
-import { escapeRegex, quote, quoteQuery } from "./syntax";
+import { escapeRegex, outline, quote, quoteQuery, selectionsAt, type Selections } from "./syntax";
 import { TENANT_LABEL } from "./tenants";
 
 export const ALL_LOGS = '{service_name=~".+"}';
@@ -81,6 +81,31 @@ export function countBy(query: string, field: string, interval: number | typeof 
 
 export function isMetricQuery(query: string): boolean {
   return /^[^{]/.test(query.replace(/^\s*#.*$/gm, "").replace(/^[\s(]+/, ""));
+}
+
+/** Splits a metric query into the log queries of its range aggregations. */
+export function splitMetricQuery(query: string): Selections {
+  const { text, code } = outline(query, /#.*|\/\/.*|\/\*[^]*?\*\//);
+  // The first parenthesis is that of the function, which can have a quantile before its log query.
+  const parts = [...code.matchAll(/\((?:[^(){},]*,\s*)?(?<before>[\s(]*)\{/dg)].map((match) => {
+    const [start, selector] = match.indices!.groups!.before!;
+    // The range can precede stages, and parentheses can enclose the first stages. Without both, terms can follow all stages.
+    const pieces = { base: "", unwrap: "", range: "" };
+    let wrappers = code.slice(start, selector).split("(").length - 1;
+    let depth = 0;
+    let end = selector;
+    for (const [token] of code.slice(selector).matchAll(/\[[^\]]*\](?:\s*offset\s+[^\s|!)]+)?|\|\s*unwrap\b|[^]/gi)) {
+      depth += token === "(" ? 1 : token === ")" ? -1 : 0;
+      if (depth < 0 && wrappers-- === 0) break;
+      const kind = /^\[/.test(token) ? "range" : pieces.unwrap || /unwrap/i.test(token) ? "unwrap" : "base";
+      pieces[kind] += depth < 0 ? " " : text.slice(end, end + token.length);
+      depth = Math.max(depth, 0);
+      end += token.length;
+    }
+    const rest = [pieces.unwrap.trim(), pieces.range].map((piece) => piece && ` ${piece}`).join("");
+    return { start, end, base: pieces.base.trim(), rest };
+  });
+  return selectionsAt(text, parts);
 }
 
 /** Encodes the fields that identify the source of a line, as `field=value`. */

@@ -1,6 +1,7 @@
 // Combines the parts of a search of logs or spans: terms, a query, a pattern and a search of the other signal.
 import * as logql from "./logql";
 import { queryString, type Params } from "./params";
+import type { Selections } from "./syntax";
 import { formatTerms, removeTerm, tokenize } from "./terms";
 import * as traceql from "./traceql";
 
@@ -59,12 +60,12 @@ export function decodeSearch(link: string): SearchParams {
   return { text: read("text"), q: read("q"), pattern: read("pattern"), of: read("of") };
 }
 
-/** Splits a query into the part that terms can restrict, and the stages after it. A metric query may have no such part. */
-export function splitBase(signal: Signal, q: string): { base: string; rest: string } | undefined {
-  if (signal === "logs") return logql.isMetricQuery(q) ? undefined : { base: q, rest: "" };
-  const parts = traceql.splitFilter(q);
-  if (parts) return { base: `{ ${parts.condition} }`, rest: parts.rest };
-  return traceql.isMetricQuery(q) || traceql.isComparison(q) ? undefined : { base: q, rest: "" };
+/** Splits a query into the parts that terms restrict. The empty query has an empty one. */
+export function splitQuery(signal: Signal, q: string): Selections {
+  const filter = signal === "spans" && traceql.splitFilter(q);
+  if (filter) return { bases: [`{ ${filter.condition} }`], assemble: ([base]) => base + filter.rest };
+  if (isListing(signal, q)) return { bases: [q], assemble: ([base = ""]) => base };
+  return signal === "logs" ? logql.splitMetricQuery(q) : traceql.splitMetricQuery(q);
 }
 
 /** Returns whether a query lists records, instead of computing numbers. */
@@ -91,23 +92,28 @@ export function describeJoin(signal: Signal, of: string): string {
   return `in traces with ${record}${parts.length > 0 ? ` that matches ${parts.join(" ")}` : ""}`;
 }
 
-/** `terms` is the translation of the text, if there is any, and `joined` is the query of the search in `of`. */
-export function assembleSearch(signal: Signal, params: SearchParams, terms?: Translation, joined?: string): Search {
+/** `terms` has a translation of any text for each part of the query, and `joined` is the query of the search in `of`. */
+export function assembleSearch(signal: Signal, params: SearchParams, terms: Translation[], joined?: string): Search {
   const { text, q, pattern, of } = params;
   const start = q || SIGNALS[signal].all;
-  const rest = splitBase(signal, q)?.rest ?? "";
+  const { bases, assemble } = splitQuery(signal, start);
   const join = signal === "logs" ? logql.inTraces : traceql.inLogs;
   const withPattern = (query: string) => (signal === "logs" && pattern ? logql.withPattern(query, pattern) : query);
-  const restrict = (query: string) => (joined ? join(withPattern(query), joined) : withPattern(query));
+  const restrict = (parts: string[]) =>
+    assemble(parts.map(withPattern).map((part) => (joined ? join(part, joined) : part)));
 
   const conditions: Condition[] = [];
   if (q) conditions.push({ label: q, query: q, removal: { q: "" } });
-  if (pattern) conditions.push({ label: `pattern ${pattern}`, query: withPattern(start), removal: { pattern: "" } });
-  if (joined) conditions.push({ label: describeJoin(signal, of), query: restrict(start), removal: { of: "" } });
-  // The server lists the base as its first condition.
-  for (const { text: label, query } of terms?.conditions.slice(q ? 1 : 0) ?? []) {
-    const removal = { text: tokenize(label).reduce(removeTerm, text) };
-    conditions.push({ label, query: restrict(query + rest), removal });
+  if (pattern) {
+    conditions.push({ label: `pattern ${pattern}`, query: assemble(bases.map(withPattern)), removal: { pattern: "" } });
   }
-  return { signal, params, query: restrict(terms ? terms.query + rest : start), conditions };
+  if (joined) conditions.push({ label: describeJoin(signal, of), query: restrict(bases), removal: { of: "" } });
+  for (const [index, { text: label }] of terms[0]?.conditions.entries() ?? []) {
+    // The server lists the base as its first condition.
+    if (q && index === 0) continue;
+    const removal = { text: tokenize(label).reduce(removeTerm, text) };
+    conditions.push({ label, query: restrict(terms.map(({ conditions }) => conditions[index]!.query)), removal });
+  }
+  const query = terms.length > 0 ? restrict(terms.map(({ query }) => query)) : (conditions.at(-1)?.query ?? start);
+  return { signal, params, query, conditions };
 }

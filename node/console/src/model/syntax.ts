@@ -26,3 +26,29 @@ export function escapeRegex(text: string): string {
 export function withoutStrings(query: string): string {
   return query.replace(new RegExp(STRING_LITERAL, "g"), '""');
 }
+
+/** A query as the selections of rows that further conditions can restrict, and the function that reassembles it. */
+export interface Selections {
+  bases: string[];
+  assemble(bases: string[]): string;
+}
+
+/** Returns a query without its comments, and a copy with the same offsets whose strings are blank. */
+export function outline(query: string, comment: RegExp): { text: string; code: string } {
+  const tokens = new RegExp(`(${STRING_LITERAL})|${comment.source}`, "g");
+  const text = query.replace(tokens, (_, literal?: string) => literal ?? " ");
+  return { text, code: text.replace(new RegExp(STRING_LITERAL, "g"), (literal) => '"'.repeat(literal.length)) };
+}
+
+/** Returns the selections of a text, each of which replaces it from `start` to `end`, followed by `rest`. */
+export function selectionsAt(
+  text: string,
+  parts: { start: number; end: number; base: string; rest: string }[],
+): Selections {
+  const replace = (bases: string[]) =>
+    parts.map(({ start, rest }, index) => text.slice(parts[index - 1]?.end ?? 0, start) + bases[index] + rest);
+  return {
+    bases: parts.map(({ base }) => base),
+    assemble: (bases) => replace(bases).join("") + text.slice(parts.at(-1)?.end ?? 0),
+  };
+}

@@ -1,11 +1,30 @@
 // Builds and classifies TraceQL queries.
 import { BROKER, DATABASE, DATABASE_SYSTEM, PEER_LOCATION, PEER_NAME, PROVIDER } from "./conventions";
-import { attributeField, escapeRegex, quote, quoteQuery, withoutStrings } from "./syntax";
+import { attributeField, escapeRegex, outline, quote, quoteQuery, selectionsAt, withoutStrings } from "./syntax";
+import type { Selections } from "./syntax";
 
 export const ALL_SPANS = "{ }";
 
 /** The start of the stage that turns spans into numbers. */
 export const METRIC_STAGE = /\|\s*(?:rate|\w+_over_time)\s*\(/;
+
+const COMPARISON_STAGE = /\|\s*compare\s*\(/;
+
+/** Splits a metric query or a comparison into the inputs of its functions. */
+export function splitMetricQuery(query: string): Selections {
+  const { text, code } = outline(query, /\/\/.*|\/\*[^]*?\*\//);
+  const stages = code.matchAll(new RegExp(`${METRIC_STAGE.source}|${COMPARISON_STAGE.source}`, "g"));
+  const parts = [...stages].map(({ index: end }) => {
+    // In arithmetic, each operand is in parentheses.
+    let start = end;
+    for (let depth = 0; start > 0; start--) {
+      depth += code[start - 1] === ")" ? 1 : code[start - 1] === "(" ? -1 : 0;
+      if (depth < 0) break;
+    }
+    return { start, end, base: text.slice(start, end).trim(), rest: " " };
+  });
+  return selectionsAt(text, parts);
+}
 
 /** Splits a query that consists of one span filter and any pipeline stages or hints. */
 export function splitFilter(query: string): { condition: string; rest: string } | undefined {
@@ -56,7 +75,7 @@ export function isMetricQuery(query: string): boolean {
 }
 
 export function isComparison(query: string): boolean {
-  return /\|\s*compare\s*\(/.test(withoutStrings(query));
+  return COMPARISON_STAGE.test(withoutStrings(query));
 }
 
 /** Returns the fields of a query's `select()` stages, each with the key that it has in a search response. */

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 import { resolveSearch } from "../../api/search";
-import { decodeSearch, describeJoin, EMPTY_SEARCH, isListing, SIGNALS, splitBase } from "../../model/search";
+import { decodeSearch, describeJoin, EMPTY_SEARCH, isListing, SIGNALS } from "../../model/search";
 import type { Search, SearchParams, Signal } from "../../model/search";
 import { pastedTraceId } from "../../model/terms";
 import { otherSignalLink, traceLink } from "../../state/links";
@@ -17,7 +17,7 @@ import { TermInput } from "./TermInput";
 
 interface SearchViewProps {
   signal: Signal;
-  /** Further controls below the box, unless a metric query replaces it. */
+  /** Further controls below the box. */
   controls?: ComponentChildren;
   /** Replaces the link to the other signal, if the page lists only a part of the matches. */
   joinLink?: string;
@@ -29,7 +29,6 @@ export function SearchView({ signal, controls, joinLink, children }: SearchViewP
   const params = currentSearch();
   const search = useQuery(resolveSearch(signal, params));
   const { language, all, other } = SIGNALS[signal];
-  const acceptsTerms = splitBase(signal, params.q) !== undefined;
   const [isEditing, setEditing] = useState(false);
   const [draft, setDraft] = useState(params.text);
   useLayoutEffect(() => setDraft((draft) => (draft.trim() === params.text ? draft : params.text)), [params.text]);
@@ -64,30 +63,26 @@ export function SearchView({ signal, controls, joinLink, children }: SearchViewP
             <IconButton icon="close" label={`Remove the ${language} query`} onClick={() => setParams({ q: "" })} />
           </div>
         )}
-        {acceptsTerms && (
-          <>
-            <TermForm signal={signal} text={draft} onInput={setDraft} onSubmit={submit} />
-            <div class="row">
-              {controls}
-              <Restrictions signal={signal} params={params} />
-              {traceId && (
-                <LinkButton icon="traces" href={traceLink(traceId)}>
-                  Open trace {traceId.slice(0, 8)}…
-                </LinkButton>
-              )}
-              {search.data && search.data.query !== params.q && (
-                <GeneratedQuery language={language} query={search.data.query} onEdit={edit} />
-              )}
-              {isListing(signal, params.q) && (
-                <div class="actions">
-                  <LinkButton icon={SIGNALS[other].page} href={joinLink ?? otherSignalLink(signal, params)}>
-                    {signal === "logs" ? "Traces of these logs" : "Logs of these traces"}
-                  </LinkButton>
-                </div>
-              )}
+        <TermForm signal={signal} text={draft} onInput={setDraft} onSubmit={submit} />
+        <div class="row">
+          {controls}
+          <Restrictions signal={signal} params={params} />
+          {traceId && (
+            <LinkButton icon="traces" href={traceLink(traceId)}>
+              Open trace {traceId.slice(0, 8)}…
+            </LinkButton>
+          )}
+          {search.data && search.data.query !== params.q && (
+            <GeneratedQuery language={language} query={search.data.query} onEdit={edit} />
+          )}
+          {isListing(signal, params.q) && (
+            <div class="actions">
+              <LinkButton icon={SIGNALS[other].page} href={joinLink ?? otherSignalLink(signal, params)}>
+                {signal === "logs" ? "Traces of these logs" : "Logs of these traces"}
+              </LinkButton>
             </div>
-          </>
-        )}
+          )}
+        </div>
       </div>
       <Result of={search}>{(search) => <div class="stack">{children(search)}</div>}</Result>
     </>

@@ -9,7 +9,7 @@ import {
 import { afterSearch } from "../../api/search";
 import { rankSuggestions, type Slot, type Suggestion } from "../../model/completion";
 import { formatCount } from "../../model/format";
-import type { Signal } from "../../model/search";
+import { isListing, splitQuery, type Signal } from "../../model/search";
 import { range } from "../../state/range";
 import { currentSearch } from "../../state/search";
 import { useQuery } from "../../state/useQuery";
@@ -22,10 +22,10 @@ export function useSuggestions(signal: Signal, text: string, slot?: Slot): { ite
   const isListable = slot && (!key || hasListableValues(key));
   const list = (query: string) =>
     key ? valueSuggestions(signal, key, query, range.value) : keySuggestions(signal, query, range.value);
+  const search = currentSearch();
+  const q = isListing(signal, search.q) ? search.q : (splitQuery(signal, search.q).bases[0] ?? "");
   // A semi-join is too slow to repeat for every term.
-  const request = isListable
-    ? afterSearch(signal, { ...currentSearch(), text: slot.context, of: "" }, list)
-    : undefined;
+  const request = isListable ? afterSearch(signal, { ...search, q, text: slot.context, of: "" }, list) : undefined;
   const { data = [], error, isLoading } = useQuery(request);
   if (!isListable) return { items: [] };
 

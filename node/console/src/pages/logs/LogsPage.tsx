@@ -36,7 +36,7 @@ const LINES_MAX = 1000;
 export function LogsPage() {
   return (
     <Page title="Logs" actions={<TimeControls />}>
-      <SearchView signal="logs" controls={<Tabs tabs={TABS} />}>
+      <SearchView signal="logs" controls={!isMetricQuery(param("q")) && <Tabs tabs={TABS} />}>
         {(search) =>
           isMetricQuery(search.query) ? (
             <Graph query={logMetrics(search.query, sampleGrid(range.value, 250))} />
