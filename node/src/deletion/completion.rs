@@ -1,4 +1,5 @@
-//! The work of the fronts after a deletion is committed: they settle it (PROTOCOL, D7), and lift its companions.
+//! The work of the fronts after a deletion is committed: they finish its search for copies, settle it (PROTOCOL, D7), and lift
+//! its companions.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use super::copies::unlifted_companions;
 use crate::admin::verdict::ClusterReport;
 use crate::derived::statistics::StatisticsWriter;
 use crate::gatherer::AdminError;
+use crate::peers::own_status::OwnStatus;
 
 /// The delays between the attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(5));
@@ -45,12 +47,25 @@ impl Deletions {
             if let Err(error) = self.lift_companions(&report).await {
                 debug!(%error, "cannot lift the deletion of copies; retrying");
             }
-            let settled = Priority::Background.scope(self.settle_all(&report, &statistics)).await;
+            let searched = Priority::Background.scope(self.repeat_late_searches(&report)).await;
+            let settled =
+                searched.and(Priority::Background.scope(self.settle_all(&report, &statistics)).await);
             if let (Err(error), false) = (&settled, has_failed) {
-                warn!(%error, "cannot update the service statistics after a deletion; retrying");
+                warn!(%error, "cannot update the derived data after a deletion; retrying");
             }
             has_failed = settled.is_err();
         }
+    }
+
+    /// Repeats the searches that commands have left unfinished, even if one fails. Returns the first error.
+    async fn repeat_late_searches(&self, report: &ClusterReport) -> Result<(), AdminError> {
+        let mut outcome = Ok(());
+        for (tombstone, search) in self.late_searches.abandoned(&report.state) {
+            if fronts_behind(report, tombstone.id).next().is_none() {
+                outcome = outcome.and(self.run_late_search(report, tombstone, &search).await);
+            }
+        }
+        outcome
     }
 
     /// Settles the deletions if this is the first front, even if one fails. Returns the first error.
@@ -63,7 +78,7 @@ impl Deletions {
         if fronts(report).next().is_some_and(|(_, first)| *first.name == *self.gatherer.own_name) {
             for tombstone in &report.state.tombstones.list {
                 if let Some(deleted) = report.state.unsettled.get(&tombstone.id)
-                    && fronts_behind(report, tombstone.id).next().is_none()
+                    && awaited_fronts(report, tombstone).is_empty()
                 {
                     outcome = outcome.and(self.settle(statistics, tombstone, deleted).await);
                 }
@@ -91,9 +106,19 @@ fn fronts(report: &ClusterReport) -> impl Iterator<Item = (NodeId, &Node)> {
 }
 
 /// Yields the fronts that may have a write in flight which does not apply a tombstone.
-fn fronts_behind(report: &ClusterReport, id: u64) -> impl Iterator<Item = (NodeId, &Node)> {
+pub(super) fn fronts_behind(report: &ClusterReport, id: u64) -> impl Iterator<Item = (NodeId, &Node)> {
     fronts(report)
         .filter(move |(node, _)| report.own.get(node).is_none_or(|own| own.oldest_tombstone_revision < id))
+}
+
+/// Returns the fronts that keep a deletion from being settled: those that are behind, and then the one that searches for copies.
+fn awaited_fronts<'a>(report: &'a ClusterReport, tombstone: &Tombstone) -> Vec<(NodeId, &'a Node)> {
+    let mut awaited = Vec::from_iter(fronts_behind(report, tombstone.id));
+    if awaited.is_empty() {
+        let is_searching = |own: &OwnStatus| own.late_searches.contains(&tombstone.created_unix_nano);
+        awaited.extend(fronts(report).filter(|(node, _)| report.own.get(node).is_some_and(is_searching)));
+    }
+    awaited
 }
 
 /// Adds the nodes for which a deletion waits to its status: the fronts until it is settled, and then the stores that still
@@ -104,7 +129,7 @@ pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progre
         progress.pending_nodes.extend(stores.map(|own| own.name.clone()));
         return;
     }
-    let mut awaited = Vec::from_iter(fronts_behind(report, tombstone.id));
+    let mut awaited = awaited_fronts(report, tombstone);
     if awaited.is_empty() {
         awaited.extend(fronts(report).next());
     }
@@ -112,5 +137,43 @@ pub(super) fn add_progress(report: &ClusterReport, tombstone: &Tombstone, progre
         let is_up = report.own.contains_key(&id);
         let nodes = if is_up { &mut progress.pending_nodes } else { &mut progress.unreachable_nodes };
         nodes.push(node.name.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oteld_cluster::state::{NodeState, Roles};
+
+    use super::*;
+
+    #[test]
+    fn deletion_awaits_earlier_writes_and_then_its_search() {
+        let tombstone = Tombstone { id: 1, created_unix_nano: 7, ..Tombstone::default() };
+        for (fronts, expected) in [
+            ([(0, vec![]), (1, vec![7])], vec![NodeId(1)]),
+            ([(1, vec![]), (1, vec![7])], vec![NodeId(2)]),
+            ([(1, vec![]), (1, vec![8])], vec![]),
+        ] {
+            let mut report = ClusterReport::default();
+            for (id, (oldest_tombstone_revision, searches)) in (1..).zip(fronts) {
+                let node = Node {
+                    name: format!("front-{id}"),
+                    address: String::new(),
+                    roles: Roles { front: true, ..Roles::default() },
+                    zone: None,
+                    state: NodeState::Active,
+                    replica: None,
+                    feature_level: 1,
+                };
+                let late_searches = searches.into_iter().collect();
+                report.state.nodes.insert(NodeId(id), node);
+                report.own.insert(
+                    NodeId(id),
+                    OwnStatus { oldest_tombstone_revision, late_searches, ..OwnStatus::default() },
+                );
+            }
+            let awaited = awaited_fronts(&report, &tombstone).into_iter().map(|(id, _)| id);
+            assert_eq!(Vec::from_iter(awaited), expected);
+        }
     }
 }

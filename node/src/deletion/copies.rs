@@ -18,7 +18,9 @@ use oteld_types::tombstone::{Deletion, Tombstone, Tombstones};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::completion::fronts_behind;
 use super::copy_search::{CopySearch, Searched};
+use super::late_searches::LateSearch;
 use super::plan::Plan;
 use super::{Deletions, lift, status};
 use crate::admin::verdict::ClusterReport;
@@ -28,8 +30,12 @@ use crate::gatherer::AdminError;
 const IN_FLIGHT_NANOS: u64 = 5_000_000_000;
 
 impl Deletions {
-    /// Returns the command that adds the tombstone of a plan. That of a request also adds its companions.
-    pub(super) async fn command(&self, plan: &Plan) -> Result<(Command, Searched), AdminError> {
+    /// Returns the command that adds the tombstone of a plan. That of a request also adds its companions, and may need a
+    /// search after its commit.
+    pub(super) async fn command(
+        &self,
+        plan: &Plan,
+    ) -> Result<(Command, Option<Arc<LateSearch>>), AdminError> {
         let deletion = plan.deletion();
         let state = self.gatherer.meta.state();
         let add = |created_unix_nano, unsettled| Command::AddTombstone {
@@ -38,7 +44,7 @@ impl Deletions {
             unsettled,
         };
         if !deletion.is_request() || !state.supports(Feature::Tombstones) {
-            return Ok((add(plan.now_unix_nano(), None), Searched::default()));
+            return Ok((add(plan.now_unix_nano(), None), None));
         }
         let started = Instant::now();
         let search = CopySearch { read: &self.read, state: &state, deletion };
@@ -51,23 +57,27 @@ impl Deletions {
         commands.extend(add_companions(companions, created_unix_nano, created_unix_nano));
         let command = Command::Each { commands };
         check_room(&state, &command)?;
-        Ok((command, searched))
+        let late =
+            Some(LateSearch { created_unix_nano, earlier: searched }).filter(|of| !of.earlier.is_empty());
+        Ok((command, late.map(|late| self.late_searches.add(late, &self.gatherer.meta.state()))))
+    }
+
+    /// Runs the search after a commit. It is finished unless a front of the earlier `report` can still write copies.
+    pub(super) async fn run_late_search(
+        &self,
+        report: &ClusterReport,
+        tombstone: &Tombstone,
+        search: &Arc<LateSearch>,
+    ) -> Result<(), AdminError> {
+        self.erase_late_copies(tombstone, &search.earlier).await?;
+        if fronts_behind(report, tombstone.id).next().is_none() {
+            self.late_searches.finish(search);
+        }
+        Ok(())
     }
 
     /// Adds the companions for the texts that fronts have first copied after the search, and before they knew the tombstone.
-    pub(super) async fn erase_late_copies(
-        &self,
-        tombstone: &Tombstone,
-        searched: &Searched,
-    ) -> Result<(), AdminError> {
-        if searched.is_empty() {
-            return Ok(());
-        }
-        self.await_report(|report| {
-            let mut fronts = report.own.values().filter(|own| own.front_tombstone_revision.is_some());
-            fronts.all(|own| own.oldest_tombstone_revision >= tombstone.id)
-        })
-        .await;
+    async fn erase_late_copies(&self, tombstone: &Tombstone, searched: &Searched) -> Result<(), AdminError> {
         let state = self.gatherer.meta.state();
         let search = CopySearch { read: &self.read, state: &state, deletion: &tombstone.deletion };
         let companions = search.late_companions(searched, tombstone.created_unix_nano).await?;

@@ -25,6 +25,8 @@ const STATISTICS_DELAY_NANOS: u64 = IDLE_NANOS + 2 * Minute::NANOS;
 const SOURCE_AGE_NANOS_MAX: u64 = Window::NANOS;
 /// The search after the commit reads the copies up to this long before the deletion. Older ones that are new stem from imports.
 const LATE_COPY_AGE_NANOS_MAX: u64 = Window::NANOS;
+/// Fronts copy no deleted text this long after the deletion, so a repeated search leaves the texts that appear later.
+const LATE_COPY_DELAY_NANOS_MAX: u64 = 10 * Minute::NANOS;
 /// The total length of the texts in one search, in bytes.
 const SEARCH_BYTES: usize = 128 << 10;
 /// The most texts of one companion. Their hashes take a fifth of the room for the queries of all tombstones.
@@ -191,7 +193,7 @@ impl CopySearch<'_> {
             }
             let mut erased =
                 self.take_seen(&self.deletion.tenant, holder, &mut copies, Among::Deleted).await?;
-            self.remove_remaining(&place, &mut erased).await?;
+            self.remove_remaining(&place, &mut erased, SOURCE_AGE_NANOS_MAX).await?;
             erased.0.keys().for_each(|text| _ = spared.remove(&hash_text(text)));
             companions.extend(companion(&place, &erased, &bounds)?);
             // Metadata comes from its sender, and is not computed from rows.
@@ -211,7 +213,9 @@ impl CopySearch<'_> {
         created_unix_nano: u64,
     ) -> Result<Vec<Deletion>, QueryError> {
         let rules = Rules::decode(self.state);
-        let recent = created_unix_nano.saturating_sub(LATE_COPY_AGE_NANOS_MAX)..u64::MAX;
+        let start = created_unix_nano.saturating_sub(LATE_COPY_AGE_NANOS_MAX).max(self.comparable_from());
+        let recent = start..u64::MAX;
+        let latest_unix_nano = created_unix_nano.saturating_add(LATE_COPY_DELAY_NANOS_MAX);
         let mut companions = Vec::new();
         for place in self.places(&rules) {
             let Some(earlier) = searched.0.get(&(place.holder, place.tenant.to_owned())) else { continue };
@@ -224,8 +228,14 @@ impl CopySearch<'_> {
             } else {
                 self.list(&place, &bounds, None).await?
             };
-            copies.0.retain(|text, _| !earlier.spared.contains(&hash_text(text)));
-            self.remove_remaining(&place, &mut copies).await?;
+            copies.0.retain(|text, time| {
+                time.start < latest_unix_nano && !earlier.spared.contains(&hash_text(text))
+            });
+            self.remove_remaining(&place, &mut copies, SOURCE_AGE_NANOS_MAX).await?;
+            // A rule can read rows of any age, and nothing else shows that a deleted row had these texts.
+            if place.holder == Holder::Rules {
+                self.remove_remaining(&place, &mut copies, u64::MAX).await?;
+            }
             companions.extend(companion(&place, &copies, &bounds)?);
         }
         Ok(companions)
@@ -277,15 +287,20 @@ impl CopySearch<'_> {
         Ok(copies)
     }
 
-    /// Removes the texts that a remaining row has.
-    async fn remove_remaining(&self, place: &Place<'_>, copies: &mut Copies) -> Result<(), QueryError> {
+    /// Removes the texts that a remaining row has, from `age_nanos_max` before the copies on.
+    async fn remove_remaining(
+        &self,
+        place: &Place<'_>,
+        copies: &mut Copies,
+        age_nanos_max: u64,
+    ) -> Result<(), QueryError> {
         for &signal in place.holder.sources() {
             let Some(time) = copies.time_unix_nano() else { break };
             // The time of metadata is that of its arrival.
             let time_unix_nano = if place.holder == Holder::Metadata {
                 0..u64::MAX
             } else {
-                time.start.saturating_sub(SOURCE_AGE_NANOS_MAX)..time.end.saturating_add(Minute::NANOS)
+                time.start.saturating_sub(age_nanos_max)..time.end.saturating_add(Minute::NANOS)
             };
             for tenant in &place.sources {
                 let among = Among::Remaining { signal, time_unix_nano: time_unix_nano.clone() };
@@ -305,10 +320,14 @@ impl CopySearch<'_> {
             Holder::Rules => start..u64::MAX,
             Holder::Metadata => return Some(0..u64::MAX),
         };
-        // Before the floor, nothing shows whether other rows had the same text.
+        let times = intersection(&surrounding_days(times), &(self.comparable_from()..u64::MAX));
+        Some(times).filter(|times| !times.is_empty())
+    }
+
+    /// Returns the earliest time of a copy to erase. Before the floor, nothing shows whether other rows had the same text.
+    fn comparable_from(&self) -> u64 {
         let floor = self.state.storage_floor(&self.deletion.tenant, self.deletion.signal);
-        let start = if floor == 0 || self.deletion.signal == Signal::Metrics { floor } else { floor + 1 };
-        Some(intersection(&surrounding_days(times), &(start..u64::MAX))).filter(|times| !times.is_empty())
+        if floor == 0 || self.deletion.signal == Signal::Metrics { floor } else { floor + 1 }
     }
 
     /// Removes and returns the texts of `copies` that some rows of a tenant have.

@@ -1,7 +1,5 @@
 //! The routes of the deletion APIs. All of them need the admin scope.
 
-use std::time::Duration;
-
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
@@ -23,9 +21,6 @@ use crate::auth::AuditDetail;
 use crate::gatherer::AdminError;
 use crate::parameters::ParameterList;
 
-/// How long each scan of a deletion may take. It can cover a tenant's whole history, and ends if the client leaves.
-const SCAN_TIMEOUT: Duration = Duration::from_hours(6);
-
 /// Returns oteld's own routes, and those of Loki and Prometheus.
 pub(crate) fn router(deletions: Deletions) -> Router {
     compatible::router()
@@ -33,7 +28,7 @@ pub(crate) fn router(deletions: Deletions) -> Router {
         .route(PREVIEW_PATH, post(preview))
         .route(LIFT_PATH, post(lift))
         .route(END_RULE_PATH, post(end_rule))
-        .with_state(Deletions { read: deletions.read.exhaustive(SCAN_TIMEOUT), ..deletions })
+        .with_state(deletions)
 }
 
 /// Describes a deletion for the audit log. It omits the query, which may quote a secret.

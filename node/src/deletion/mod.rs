@@ -6,6 +6,7 @@ mod copies;
 mod copy_search;
 mod counted;
 pub(crate) mod http;
+mod late_searches;
 mod lift;
 mod plan;
 mod refusal;
@@ -29,17 +30,22 @@ use crate::read::execute::run_merged;
 use crate::read::leaf_client::ReadState;
 use crate::tenancy::TenantView;
 pub(crate) use copies::evict_deleted_series;
+pub(crate) use late_searches::LateSearches;
 use plan::Plan;
 
 /// How long a request waits for the nodes to apply a change of the tombstones, and how often it asks them.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const STATUS_POLL: Duration = Duration::from_millis(50);
 
+/// How long each scan of a deletion may take. It can cover a tenant's whole history.
+const SCAN_TIMEOUT: Duration = Duration::from_hours(6);
+
 /// Serves the deletion APIs of a front. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Deletions {
-    pub gatherer: Gatherer,
-    pub read: ReadState,
+    gatherer: Gatherer,
+    read: ReadState,
+    late_searches: LateSearches,
 }
 
 impl From<QueryError> for AdminError {
@@ -54,11 +60,15 @@ impl From<QueryError> for AdminError {
 }
 
 impl Deletions {
+    pub(crate) fn new(gatherer: Gatherer, read: &ReadState, late_searches: LateSearches) -> Self {
+        Deletions { gatherer, read: read.exhaustive(SCAN_TIMEOUT), late_searches }
+    }
+
     /// Commits a tombstone, and waits until every read quorum knows it (PROTOCOL, D1). Returns its id.
     async fn commit(&self, plan: &Plan) -> Result<u64, AdminError> {
         let deletion = plan.deletion();
         self.check_lines_with_errors(plan).await?;
-        let (command, searched) = self.command(plan).await?;
+        let (command, late_search) = self.command(plan).await?;
         match self.gatherer.meta.propose(command).await {
             Err(ProposeError::Rejected(Rejected::Invalid(_, reason))) => {
                 return Err(AdminError::Invalid(reason));
@@ -74,10 +84,16 @@ impl Deletions {
         };
         let id = tombstone.id;
         self.await_applied(id, id).await?;
-        self.erase_late_copies(tombstone, &searched).await.map_err(|error| {
+        let Some(late_search) = late_search else { return Ok(id) };
+        let have_fronts_finished = |report: &ClusterReport| {
+            let mut fronts = report.own.values().filter(|own| own.front_tombstone_revision.is_some());
+            fronts.all(|own| own.oldest_tombstone_revision >= id)
+        };
+        let report = self.await_report(have_fronts_finished).await;
+        self.run_late_search(&report, tombstone, &late_search).await.map_err(|error| {
             AdminError::NoResponse(format!(
-                "deletion {id} is committed and cannot be undone, but the text that rules or statistics first copied during \
-                 this command may remain; remove it with `otelctl delete metrics`: {error}"
+                "deletion {id} is committed and cannot be undone, but the search for text that was first copied during this \
+                 command failed; keep this front running until `otelctl delete status` shows it as erased: {error}"
             ))
         })?;
         Ok(id)

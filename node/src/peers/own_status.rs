@@ -54,6 +54,8 @@ pub struct OwnStatus {
     pub front_tombstone_revision: Option<u64>,
     /// The least such revision of the writes that this front has in flight, or else the current one.
     pub oldest_tombstone_revision: u64,
+    /// The creation times of the deletions whose copies this front has yet to search, in Unix nanoseconds.
+    pub late_searches: BTreeSet<u64>,
     /// The greatest id of a tombstone whose text this front has removed from its alerts and from the file of the ledgers.
     pub erased_alerts_id: u64,
     /// Throughput of the node's last segment transfer from a peer.

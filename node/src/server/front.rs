@@ -17,7 +17,7 @@ use crate::alerting::ruler::{self, Ruler};
 use crate::auth::AuditLog;
 use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
-use crate::deletion::{Deletions, evict_deleted_series};
+use crate::deletion::{Deletions, LateSearches, evict_deleted_series};
 use crate::derived::DataAccess;
 use crate::derived::rollups::RollupWriter;
 use crate::derived::sampling::{AdaptiveSampling, SamplingCounters, SamplingTasks, TailSampling};
@@ -58,6 +58,7 @@ pub(super) struct Front {
     pub sampling: Arc<SamplingCounters>,
     /// Counts the failed checks of size limits.
     pub size_limit_failures: Arc<AtomicU64>,
+    pub late_searches: LateSearches,
     audit: AuditLog,
     view: ClusterView,
 }
@@ -162,6 +163,7 @@ impl Front {
             head_sampler,
             sampling: Arc::default(),
             size_limit_failures: Arc::default(),
+            late_searches: LateSearches::default(),
             audit: audit.clone(),
             view: view.clone(),
         })
@@ -180,8 +182,7 @@ impl Front {
             self.receive.tenants.clone().run(config.node.name.clone(), peers.clone(), env.tasks.clone());
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(tenants));
         env.tasks.spawn(self.ruler.clone().run(peers.clone(), stop.clone()));
-        let deletions = Deletions { gatherer: gatherer.clone(), read: self.read.clone() };
-        let completions = deletions.complete(self.statistics.clone(), self.view.changes());
+        let completions = self.deletions(gatherer).complete(self.statistics.clone(), self.view.changes());
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(completions));
         let evictions = evict_deleted_series(self.receive.series_cache.clone(), self.view.changes());
         env.tasks.spawn(stop.clone().run_until_cancelled_owned(evictions));
@@ -210,6 +211,10 @@ impl Front {
         if !self.rollups.interval.is_zero() {
             self.spawn_job(env, self.rollups.clone(), stop);
         }
+    }
+
+    pub(super) fn deletions(&self, gatherer: &Gatherer) -> Deletions {
+        Deletions::new(gatherer.clone(), &self.read, self.late_searches.clone())
     }
 
     pub(super) fn size_limits(&self, gatherer: &Gatherer) -> SizeLimits {

@@ -249,6 +249,11 @@ impl Inner {
                 .front
                 .as_ref()
                 .map_or(0, |front| front.oldest_tombstone_revision()),
+            late_searches: self
+                .front
+                .iter()
+                .flat_map(|front| front.late_searches.created_unix_nano())
+                .collect(),
             erased_alerts_id: self.front.as_ref().map_or(0, |front| front.ruler.erased_id()),
             copy_bytes_per_second: self.parts.get().and_then(|parts| parts.fetchers.copy_bytes_per_second()),
             catching_up: self.store.is_some() && lagging.as_ref().is_none_or(|shards| !shards.is_empty()),

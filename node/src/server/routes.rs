@@ -21,7 +21,7 @@ use super::{Addresses, Node, StartError, health, not_found, profiles};
 use crate::alerting::rule_files;
 use crate::auth::{Routes, Transport, check_hosts, sign_in, tls_required};
 use crate::cluster_view::ClusterView;
-use crate::deletion::{self, Deletions};
+use crate::deletion;
 use crate::gatherer::Gatherer;
 use crate::storage::service::NodeService;
 use crate::tls::Audience;
@@ -189,7 +189,7 @@ fn admin_routes(routes: Routes, front: Option<&Front>, gatherer: &Gatherer) -> R
     };
     let changes = restore::router(front.restore.clone())
         .merge(admin::backup_settings::restore_router(gatherer.clone()))
-        .merge(deletion::http::router(Deletions { gatherer: gatherer.clone(), read: front.read.clone() }))
+        .merge(deletion::http::router(front.deletions(gatherer)))
         .merge(front.alerting(gatherer).admin_router())
         .merge(usage::router(front.size_limits(gatherer)));
     routes

@@ -255,7 +255,15 @@ async fn text_that_is_first_recorded_during_the_command_is_erased() {
     let start = now() - 600_000_000_000;
     let line = |n: u64| format!("user={}{n}", if n.is_multiple_of(2) { SECRET } else { "ada" });
     front.store(&logs("shop", (0..3000).map(|n| (start + n * 40_000_000, line(n)))), Way::Grpc).await;
-    let expr = r#"sum by (user) (count_over_time({service_name="shop"} | logfmt [100ms] offset 10m))"#;
+    // These users are in no line of the last two hours.
+    let early = |n: u64| (start - 2 * WINDOW_NANOS + n * 40_000_000, format!("user=ada{}", 10_000 + n));
+    front.store(&logs("shop", (0..3000).map(early)), Way::Grpc).await;
+    let users = |offset| {
+        format!(
+            r#"sum by (user) (count_over_time({{service_name="shop"}} | logfmt [100ms] offset {offset}))"#
+        )
+    };
+    let expr = ["10m", "250m"].map(users).join(" or ");
     // Groups have different phases, so some are evaluated during the command.
     let group = |n: u64| {
         let renamed =
