@@ -402,6 +402,24 @@ async fn selector_hides_the_results_of_rules_unless_it_names_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hidden_span_that_reuses_ids_replaces_no_permitted_one() {
+    let server = Server::start(now(), false).await;
+    let start = now() - 60 * SECOND;
+    for (namespace, start) in [(HIDDEN, start - SECOND), ("shop", start), (HIDDEN, start + SECOND)] {
+        let reused = span((0xabc, 1, 0), &format!("{namespace}-work"), start, json!({}));
+        send(&server.front, "traces", &[("k8s.namespace.name", namespace)], json!([reused])).await;
+    }
+    let token = server.create_token(&SELECTORS).await;
+    for _ in 0..2 {
+        let path = format!("/jaeger/api/traces/{:032x}", 0xabc);
+        let trace = answer(server.request(Method::GET, &path, &token)).await;
+        assert!(trace.contains("shop-work") && !trace.contains(HIDDEN), "{trace}");
+        server.node.store().unwrap().flush().await.unwrap();
+    }
+    server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restricted_view_has_no_saved_queries() {
     let server = Server::start(now(), false).await;
     let query = r#"load{route="bank-team"}"#;
