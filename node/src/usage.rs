@@ -202,8 +202,9 @@ impl SizeLimits {
                 (Command::ExpireBySize { tenant: tenant.to_owned(), bytes_max, before }, "delete", detail)
             }
         };
+        self.audit.size_limit("attempt", action, detail.clone()).await;
         match self.gatherer.meta.propose(command).await {
-            Ok(Applied::Done) => self.audit.retention(action, detail).await,
+            Ok(Applied::Done) => self.audit.size_limit("retention", action, detail).await,
             Ok(_) | Err(ProposeError::Rejected(Rejected::Differs { .. })) => {}
             Err(error) => return Err(error.into()),
         }

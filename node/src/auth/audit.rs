@@ -22,6 +22,7 @@ use oteld_api::admin::settings::RESTORE_SETTINGS_PATH;
 use oteld_api::notifications::ADMIN_DESTINATIONS_PREFIX;
 use oteld_api::rules::CHANGE_RULES_PATH;
 use oteld_env::Env;
+use oteld_env::disk::DiskFile;
 use oteld_types::policy::MASK;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -52,11 +53,11 @@ const HANDSHAKE: &str = "tls";
 pub struct AuditDetail(pub String);
 
 /// One line of the audit log.
-#[derive(Default, Serialize)]
+#[derive(Clone, Default, Serialize)]
 pub(super) struct AuditRecord {
     pub time: String,
     pub node: String,
-    /// `admin`, `read`, `retention` or `denied`.
+    /// `attempt`, `admin`, `read`, `retention` or `denied`.
     pub event: &'static str,
     pub client: Option<SocketAddr>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -115,10 +116,9 @@ impl AuditLog {
     pub(super) fn open(env: &Env, config: &Config) -> Result<Self, ConfigError> {
         let file = (!config.audit.file.is_empty()).then(|| PathBuf::from(&config.audit.file));
         if let Some(path) = &file {
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            let created = dir
+            let created = directory(path)
                 .map_or(Ok(()), |dir| env.disk.create_dir_all(dir))
-                .and_then(|()| append(env, path, "", true));
+                .and_then(|()| append(env, path, "")?.sync_data());
             let reason = |error| format!("cannot write {}: {error}", path.display());
             created
                 .map_err(|error| ConfigError::Invalid { key: "audit.file".into(), reason: reason(error) })?;
@@ -136,7 +136,8 @@ impl AuditLog {
         })))
     }
 
-    /// Runs a request of the admin API. Unless it only reads status, it is recorded before the response is sent.
+    /// Runs a request of the admin API. Unless it only reads status, it is recorded before the response is sent. A change is
+    /// also recorded before it runs, so that no crash can hide it.
     pub(super) async fn run_admin_request(
         &self,
         mut record: AuditRecord,
@@ -177,6 +178,9 @@ impl AuditLog {
         // In a task of its own, so that a client cannot avoid the record by disconnecting.
         let log = self.clone();
         let task = self.0.env.tasks.spawn(async move {
+            if !request.method().is_safe() {
+                log.write(AuditRecord { event: "attempt", ..record.clone() }).await;
+            }
             let mut response = next.run(request).await;
             record.status = Some(response.status().as_u16());
             record.detail.extend(response.extensions_mut().remove().map(|AuditDetail(detail)| detail));
@@ -206,15 +210,9 @@ impl AuditLog {
         next.run(Request::from_parts(head, body.into())).await
     }
 
-    /// Records what the cluster does to a tenant's data without a request.
-    pub async fn retention(&self, action: &str, detail: String) {
-        self.write(AuditRecord {
-            event: "retention",
-            request: action.to_owned(),
-            detail,
-            ..AuditRecord::default()
-        })
-        .await;
+    /// Records what the cluster does to a tenant's data without a request: as an `attempt` before, and as `retention` after.
+    pub async fn size_limit(&self, event: &'static str, action: &str, detail: String) {
+        self.write(AuditRecord { event, request: action.to_owned(), detail, ..AuditRecord::default() }).await;
     }
 
     /// Records a denied request by its route. Its URL could contain a token.
@@ -269,12 +267,12 @@ impl AuditLog {
         }
         if let Some(file) = file {
             let file = file.lock().await;
-            // Queries must not wait for each other's syncs.
-            let is_synced = record.event != "read";
             let for_work = env.clone();
             let path = file.clone();
-            let written =
-                env.tasks.blocking(move || append(&for_work, &path, &(line + "\n"), is_synced)).await;
+            let appended = env.tasks.blocking(move || append(&for_work, &path, &(line + "\n"))).await;
+            // Queries must not wait for each other's syncs.
+            drop(file);
+            let written = env.tasks.blocking(move || appended?.sync_data()).await;
             *file_error.lock() = written.err().map(|error| format!("cannot write `audit.file`: {error}"));
         }
     }
@@ -299,11 +297,19 @@ impl AuditLog {
     }
 }
 
-/// Opens the file for each record, so that it can be rotated by renaming.
-fn append(env: &Env, path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
+/// Opens the file for each record, so that it can be rotated by renaming. The caller must sync it.
+fn append(env: &Env, path: &Path, text: &str) -> io::Result<Box<dyn DiskFile>> {
     let file = env.disk.open(path, true)?;
-    file.write_all_at(file.len()?, text.as_bytes())?;
-    if is_synced { file.sync_data() } else { Ok(()) }
+    let end = file.len()?;
+    file.write_all_at(end, text.as_bytes())?;
+    if end == 0 {
+        env.disk.sync_dir(directory(path).unwrap_or(Path::new(".")))?;
+    }
+    Ok(file)
+}
+
+fn directory(path: &Path) -> Option<&Path> {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty())
 }
 
 /// Returns the decoded parameters of a read, or else its body if that is text, such as the call of an MCP tool.
@@ -338,6 +344,13 @@ fn hide_masks(body: &mut Value) {
 
 #[cfg(test)]
 mod tests {
+    use axum::Router;
+    use axum::body::Body;
+    use axum::middleware::from_fn;
+    use axum::routing::post;
+    use serde_json::json;
+    use tower::ServiceExt;
+
     use super::*;
 
     #[tokio::test]
@@ -347,6 +360,33 @@ mod tests {
             log.handshake_failed("queries", ([127, 0, 0, 1], 1).into(), &kind.into());
         }
         assert!(log.failures().contains(&(HANDSHAKE, 1)));
+    }
+
+    #[tokio::test]
+    async fn a_change_is_in_the_file_before_it_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let mut config = Config::default();
+        config.audit.file = path.display().to_string();
+        let log = AuditLog::open(&Env::real(), &config).unwrap();
+        let audit = move |request: Request, next: Next| {
+            let log = log.clone();
+            async move { log.run_admin_request(AuditRecord::default(), request, next).await }
+        };
+        let for_handler = path.clone();
+        let change = move || std::future::ready(std::fs::read_to_string(&for_handler).unwrap());
+        let router = Router::new().route("/change", post(change)).layer(from_fn(audit));
+
+        let response =
+            router.oneshot(Request::post("/change").body(Body::from("[7]")).unwrap()).await.unwrap();
+        let during: Value =
+            serde_json::from_slice(&to_bytes(response.into_body(), 4096).await.unwrap()).unwrap();
+        let summary =
+            |record: &Value| json!([record["event"], record["request"], record["body"], record["status"]]);
+        assert_eq!(summary(&during), json!(["attempt", "POST /change", [7], null]));
+        let records = std::fs::read_to_string(path).unwrap();
+        let after: Value = serde_json::from_str(records.lines().last().unwrap()).unwrap();
+        assert_eq!(summary(&after), json!(["admin", "POST /change", [7], 200]));
     }
 
     #[tokio::test(start_paused = true)]

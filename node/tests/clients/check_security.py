@@ -177,7 +177,7 @@ def check_administration(node):
     served = [Queries(port, node.tls, token).text("/api/v1/admin/tokens") is not None for port in (node.admin, node.query)]
     checks.equal("only the admin port serves the admin API", served, [True, False])
     events = {json.loads(line)["event"] for line in pathlib.Path("node-1/audit.log").read_text().splitlines()}
-    checks.equal("the audit file has changes and denials", sorted(events), ["admin", "denied"])
+    checks.equal("the audit file has changes and denials", sorted(events), ["admin", "attempt", "denied"])
 
 
 def start_prometheus(node, binary):
