@@ -180,7 +180,7 @@ fn deltas(buckets: &BucketCounts) -> Vec<i64> {
     buckets.counts().map(|count| count as i64 - std::mem::replace(&mut previous, count as i64)).collect()
 }
 
-fn spans(buckets: &BucketCounts) -> Vec<BucketSpan> {
+pub(super) fn spans(buckets: &BucketCounts) -> Vec<BucketSpan> {
     let mut spans = Vec::<BucketSpan>::new();
     let mut end = 0_i32;
     for index in buckets.indexes() {
