@@ -60,6 +60,11 @@ pub enum Command {
     /// Advances the cluster time, from which retention floors are computed, and raises those cutoffs. The
     /// clocks of a majority of storage nodes must have reached the new time.
     AdvanceTime { unix_nano: u64 },
+    /// Same as `AdvanceTime`, but leaves the floors of metrics that have rollups to `ExpireRolledUp`.
+    AdvanceTimeForRollups { unix_nano: u64 },
+    /// Raises such a floor as far as its period allows, but not beyond `before`. The earlier points must have been rolled up.
+    /// The empty name stands for the default floor.
+    ExpireRolledUp { tenant: String, before: Window },
     /// Compare-and-set of a named setting; `None` means unset.
     SetSetting { name: String, expect: Option<String>, to: Option<String> },
     /// Compare-and-set of a tenant's limits.

@@ -205,7 +205,7 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: Cluster {{ $labels.job }} cannot build rollups, and samples may expire without them.
+          summary: Cluster {{ $labels.job }} cannot build rollups, so its raw samples do not expire.
           runbook_url: docs/runbooks/background-failures.md
       - alert: OteldSamplingFailing
         expr: sum by (job) (rate(oteld_sampling_failures_total[15m])) > 0

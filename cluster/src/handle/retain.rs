@@ -49,7 +49,7 @@ impl RetentionWatch {
             }
         }
         let unix_nano = agreed.filter(|_| verdict == Verdict::Accept)?;
-        state.is_time_due(unix_nano).then_some(Command::AdvanceTime { unix_nano })
+        state.time_command(unix_nano)
     }
 }
 

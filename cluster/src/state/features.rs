@@ -41,6 +41,8 @@ pub enum Feature {
     Tombstones,
     /// Enables the point of a rollup checkpoint that a restore writes. The previous release would take it for that of a window.
     ResentRollups,
+    /// Enables the commands that keep raw metrics until they are rolled up.
+    RollupsBeforeExpiry,
     /// Enables the closing of windows before their tail sampling, which pauses until then.
     TailClosures,
     /// Enables the evaluation of the traces that cross a change of the shard layout. The previous release cannot skip them.
@@ -72,6 +74,7 @@ impl Feature {
             | Feature::StatisticsRevisions
             | Feature::Tombstones
             | Feature::ResentRollups
+            | Feature::RollupsBeforeExpiry
             | Feature::TailClosures
             | Feature::CrossingTraces
             | Feature::LogArrayElements
@@ -141,6 +144,9 @@ impl ClusterState {
                 Feature::RetentionNotices
             }
             Command::AddTombstone { .. } | Command::SettleDeletion { .. } => Feature::Tombstones,
+            Command::AdvanceTimeForRollups { .. } | Command::ExpireRolledUp { .. } => {
+                Feature::RollupsBeforeExpiry
+            }
             Command::CloseTailWindows { .. } => Feature::TailClosures,
             Command::SetRuleFiles { expect, .. } if !expect.is_empty() => Feature::RuleFileVersions,
             Command::SetTestMarker => Feature::TestMarker,

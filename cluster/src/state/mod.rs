@@ -198,6 +198,8 @@ impl ClusterState {
             }
             Command::RecordMetricReads { reads } => Ok(self.record_reads(reads)),
             Command::AdvanceTime { unix_nano } => Ok(self.advance_time(unix_nano)),
+            Command::AdvanceTimeForRollups { unix_nano } => Ok(self.advance_time_and_floors(unix_nano, true)),
+            Command::ExpireRolledUp { tenant, before } => Ok(self.expire_rolled_up(tenant, before)),
             Command::SetSetting { name, expect, to } => self.set_setting(name, expect, to),
             Command::SetTestMarker => {
                 self.set_setting("test.marker".to_owned(), None, Some("set".to_owned()))

@@ -2,14 +2,15 @@
 //! is extended.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
-use oteld_types::internal_tenant::{retention_parent, sampled_tenant};
+use oteld_types::internal_tenant::{is_internal, retention_parent, sampled_tenant};
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
-use super::{ClusterState, SizeExpiry, TenantEntry};
-use crate::command::{Applied, Rejected};
+use super::{ClusterState, Feature, SizeExpiry, TenantEntry};
+use crate::command::{Applied, Command, Rejected};
 use crate::retention::{floor_at, parse_retention, size_floor_max};
 
 /// Returns the name of the cluster setting for `signal`'s retention period, in [`parse_retention`] syntax.
@@ -95,13 +96,23 @@ impl ClusterState {
         is_own.then_some(own)
     }
 
-    /// Returns whether [`AdvanceTime`](crate::command::Command::AdvanceTime) to `unix_nano` is worth
-    /// proposing: it would end a notice, raise a retention floor, make a window due for tail sampling, or move the recorded time
-    /// into another two-hour window.
-    pub fn is_time_due(&self, unix_nano: u64) -> bool {
+    /// Returns the command with which the leader advances the time to `unix_nano`, if that is worth proposing.
+    pub fn time_command(&self, unix_nano: u64) -> Option<Command> {
+        let awaits_rollups = self.supports(Feature::RollupsBeforeExpiry);
+        let command = if awaits_rollups {
+            Command::AdvanceTimeForRollups { unix_nano }
+        } else {
+            Command::AdvanceTime { unix_nano }
+        };
+        self.is_time_due(unix_nano, awaits_rollups).then_some(command)
+    }
+
+    /// Returns whether the time `unix_nano` would end a notice, raise a retention floor, make a window due for tail sampling, or
+    /// move the recorded time into another two-hour window.
+    fn is_time_due(&self, unix_nano: u64, awaits_rollups: bool) -> bool {
         self.time_unix_nano / Window::NANOS != unix_nano / Window::NANOS
             || self.notices_by_age().any(|notice| notice.due_unix_nano <= unix_nano)
-            || !self.floors_due(unix_nano).is_empty()
+            || !self.floors_due(unix_nano, awaits_rollups).is_empty()
             || self
                 .sampling
                 .values()
@@ -109,8 +120,8 @@ impl ClusterState {
     }
 
     /// Returns the retention floors to raise at time `unix_nano`, as `(tenant, signal, new floor)`. A tenant
-    /// of `None` means the default floor.
-    fn floors_due(&self, unix_nano: u64) -> Vec<(Option<String>, Signal, u64)> {
+    /// of `None` means the default floor. `awaits_rollups` omits the floors of metrics that have rollups.
+    fn floors_due(&self, unix_nano: u64, awaits_rollups: bool) -> Vec<(Option<String>, Signal, u64)> {
         let mut due = Vec::new();
         for signal in Signal::ALL {
             let seconds = self.retention_seconds(signal);
@@ -130,19 +141,67 @@ impl ClusterState {
                 Some(tenant) => self.floor(tenant, *signal),
                 None => self.floors.get(signal).copied().unwrap_or(0),
             };
-            *floor > known && self.period_notice(tenant.as_deref().unwrap_or_default(), *signal).is_none()
+            let tenant = tenant.as_deref().unwrap_or_default();
+            *floor > known
+                && self.period_notice(tenant, *signal).is_none()
+                && !(awaits_rollups && *signal == Signal::Metrics && self.floor_has_rollups(tenant))
         });
         due
+    }
+
+    /// Returns whether a tenant's own floor, or the default for the empty name, applies to raw metrics that are rolled up.
+    fn floor_has_rollups(&self, tenant: &str) -> bool {
+        let is_enabled = |owner: &str| {
+            Resolution::ALL.iter().any(|of| self.rollup_retention_seconds(owner, *of).is_some())
+        };
+        if !tenant.is_empty() {
+            return !is_internal(tenant) && is_enabled(tenant);
+        }
+        let mut owners = self.tenants.keys().filter_map(|name| Resolution::split_tenant(name));
+        owners.any(|(owner, _)| {
+            is_enabled(owner) && self.own_retention_seconds(owner, Signal::Metrics).is_none()
+        })
+    }
+
+    /// Returns the event times of the raw metrics that will expire once they are rolled up, by the tenant whose floor that raises.
+    /// The empty name stands for the tenants without a period of their own.
+    pub fn awaiting_rollups(&self) -> BTreeMap<String, Range<u64>> {
+        let due =
+            self.floors_due(self.time_unix_nano, false).into_iter().filter_map(|(tenant, signal, end)| {
+                let tenant = tenant.unwrap_or_default();
+                let start = self.floor(&tenant, signal);
+                (signal == Signal::Metrics && self.floor_has_rollups(&tenant)).then_some((tenant, start..end))
+            });
+        due.filter(|_| self.supports(Feature::RollupsBeforeExpiry)).collect()
+    }
+
+    pub(super) fn expire_rolled_up(&mut self, tenant: String, before: Window) -> Applied {
+        let before = before.start_unix_nano();
+        let Some(due) = self.awaiting_rollups().remove(&tenant).filter(|due| due.start < before) else {
+            return Applied::Unchanged;
+        };
+        let floors = if tenant.is_empty() {
+            &mut self.floors
+        } else {
+            &mut self.tenants.entry(tenant).or_default().floors
+        };
+        floors.insert(Signal::Metrics, due.end.min(before));
+        self.advance_tombstones();
+        Applied::Done
     }
 
     /// Records the current time and advances the retention floors to match. The time may move backwards, but
     /// the cutoffs never do.
     pub(super) fn advance_time(&mut self, unix_nano: u64) -> Applied {
-        if !self.is_time_due(unix_nano) {
+        self.advance_time_and_floors(unix_nano, false)
+    }
+
+    pub(super) fn advance_time_and_floors(&mut self, unix_nano: u64, awaits_rollups: bool) -> Applied {
+        if !self.is_time_due(unix_nano, awaits_rollups) {
             return Applied::Unchanged;
         }
         self.end_notices(unix_nano);
-        for (tenant, signal, floor) in self.floors_due(unix_nano) {
+        for (tenant, signal, floor) in self.floors_due(unix_nano, awaits_rollups) {
             let floors = match tenant {
                 Some(tenant) => &mut self.tenants.entry(tenant).or_default().floors,
                 None => &mut self.floors,
@@ -237,6 +296,38 @@ mod tests {
             state.advance_time(100 * DAY_SECONDS * 1_000_000_000);
             assert_eq!(Vec::from_iter(state.policies.tokens.by_id.into_keys()), expected);
         }
+    }
+
+    #[test]
+    fn metrics_with_rollups_expire_only_as_far_as_they_are_rolled_up() {
+        let mut state =
+            ClusterState { feature_level: crate::state::FEATURE_LEVEL, ..ClusterState::default() };
+        state.settings.retention_seconds = Signal::ALL.map(|signal| (signal, 20 * 3600)).into();
+        for (tenant, hours) in [("shop/rollups-1h", 100), ("bank/rollups-1h", 100), ("bank", 40), ("ads", 40)]
+        {
+            let limits = &mut state.tenants.entry(tenant.to_owned()).or_default().limits;
+            limits.retention_seconds.insert(Signal::Metrics, hours * 3600);
+        }
+        let floors = |state: &ClusterState| {
+            ["shop", "bank", "ads", "shop/rollups-1h"]
+                .map(|tenant| state.floor(tenant, Signal::Metrics) / Window::NANOS)
+        };
+        let unix_nano = 100 * Window::NANOS;
+        assert_eq!(state.time_command(unix_nano), Some(Command::AdvanceTimeForRollups { unix_nano }));
+        state.advance_time_and_floors(unix_nano, true);
+        assert_eq!(state.time_command(unix_nano), None);
+        assert_eq!(floors(&state), [0, 0, 80, 50]);
+        assert_eq!(state.floor("shop", Signal::Logs), 90 * Window::NANOS);
+
+        for (tenant, before) in [("", 60), ("", 24), ("bank", 96), ("ads", 96)] {
+            state.expire_rolled_up(tenant.to_owned(), Window(before));
+        }
+        assert_eq!(floors(&state), [60, 80, 80, 50]);
+        assert_eq!(Vec::from_iter(state.awaiting_rollups().into_keys()), [""]);
+
+        state.tenants.remove("shop/rollups-1h");
+        state.advance_time_and_floors(unix_nano, true);
+        assert_eq!(floors(&state)[0], 90, "without rollups, nothing is awaited");
     }
 
     #[test]

@@ -13,9 +13,6 @@ use oteld_types::rollup::Resolution;
 use super::settings::PeriodChange;
 use crate::gatherer::AdminError;
 
-/// A day is rolled up after it has ended, so its first raw points must be retained for longer than a day.
-const RAW_RETENTION_SECONDS_MIN: u64 = 2 * 86_400;
-
 /// Validates a change of the retention of rollups.
 pub(super) fn period_change(
     state: &ClusterState,
@@ -60,14 +57,8 @@ pub(super) fn check_raw_retention(state: &ClusterState, tenant: Option<&str>) ->
         let floor = |resolution: Resolution| state.floor(&resolution.tenant(owner), Signal::Metrics);
         let rollup_floor = Resolution::ALL.into_iter().filter(is_enabled).map(floor).min()?;
         let own = state.limits(owner).retention_seconds.get(&Signal::Metrics).copied();
-        let seconds = own.unwrap_or(state.retention_seconds(Signal::Metrics));
-        let metrics = if owner.is_empty() { "metrics".to_owned() } else { format!("the metrics of tenant {owner}") };
-        if (1..RAW_RETENTION_SECONDS_MIN).contains(&seconds) {
-            let [current, needed] = [seconds, RAW_RETENTION_SECONDS_MIN].map(retention_text);
-            return Some(format!("{metrics} expire after {current}, before their day is rolled up: retain them for at least {needed}"));
-        }
         (own.is_some() && state.floor(owner, Signal::Metrics) < rollup_floor)
-            .then(|| format!("{metrics} reach further back than rollups can; the older samples will not be rolled up"))
+            .then(|| format!("the metrics of tenant {owner} reach further back than rollups can; the older samples will not be rolled up"))
     })
 }
 
@@ -102,7 +93,7 @@ mod tests {
         state.settings.retention_seconds.insert(Signal::Metrics, 86_400);
         assert_eq!(check_raw_retention(&state, None), None);
         apply(&mut state, None, Some("100d"), false).unwrap();
-        assert!(check_raw_retention(&state, None).is_some());
+        assert_eq!(check_raw_retention(&state, None), None, "raw points await their rollups");
         state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: 1000 * DAY_NANOS }).unwrap();
         let floors = |state: &ClusterState| {
             ["a", "a/rollups-1h", "b/rollups-1h"]

@@ -33,8 +33,9 @@ impl Gatherer {
     /// Waits until the cluster time and the retention floors are up to date, unless retention is paused.
     pub(crate) async fn await_cluster_time(&self) {
         let now_unix_nano = self.env.clock.now_unix_nanos();
-        let is_current =
-            |state: &ClusterState| state.time_unix_nano >= now_unix_nano || !state.is_time_due(now_unix_nano);
+        let is_current = |state: &ClusterState| {
+            state.time_unix_nano >= now_unix_nano || state.time_command(now_unix_nano).is_none()
+        };
         let mut states = self.meta.watch();
         _ = timeout(CLUSTER_TIME_TIMEOUT, states.wait_for(|state| is_current(state))).await;
     }

@@ -1,4 +1,4 @@
-//! The periodic job of a front that builds rollups (`docs/design/derived-data.md`).
+//! The periodic job of a front that builds rollups, and then lets their raw points expire (`docs/design/derived-data.md`).
 //!
 //! Its durable state is in the checkpoints. Each day of a tenant has one owner, so the fronts share a backfill.
 
@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_cluster::command::Command;
+use oteld_cluster::handle::MetaHandle;
 use oteld_columnar::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_query::Merge;
 use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant};
@@ -18,7 +20,7 @@ use oteld_rpc::jobs::Job;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::schedule::Schedule;
+use super::schedule::{Schedule, TenantListing};
 use super::{DataAccess, splits};
 use crate::cluster_view::ClusterView;
 use crate::jobs::ownership::Share;
@@ -44,10 +46,10 @@ pub struct RollupCounters {
 }
 
 /// Keeps the rollups of all tenants up to date.
-#[derive(Clone)]
 pub struct RollupWriter {
     pub data: DataAccess,
     pub view: ClusterView,
+    pub meta: MetaHandle,
     /// The time between rounds. Must be positive.
     pub interval: Duration,
     pub counters: Arc<RollupCounters>,
@@ -136,6 +138,7 @@ impl PeriodicJob for RollupWriter {
 
     async fn round(&self, share: &Share, progress: &mut Self::Progress) -> Result<(), QueryError> {
         let listing = self.data.tenants(Signal::Metrics).await?;
+        let mut outcome = self.expire_raw_points(share, &listing).await;
         let share_version = share.version();
         let losses = self.view.state().losses.len();
         let first_unfinished = Day::first_unfinished(listing.listed_unix_nano);
@@ -148,7 +151,6 @@ impl PeriodicJob for RollupWriter {
                 resolutions: policy.resolutions().collect(),
             }
         });
-        let mut outcome = Ok(());
         for mut turn in turns {
             let updated = self.update_tenant(share, &turn.tenant.clone(), turn.progress()).await;
             turn.finish(updated == Ok(true));
@@ -159,6 +161,67 @@ impl PeriodicJob for RollupWriter {
 }
 
 impl RollupWriter {
+    /// Raises the retention floors of this front's share that await rollups.
+    async fn expire_raw_points(&self, share: &Share, listing: &TenantListing) -> Result<(), QueryError> {
+        let state = self.view.state();
+        let finished_unix_nano = Day::first_unfinished(listing.listed_unix_nano).time_unix_nano().start;
+        let mut outcome = Ok(());
+        for (owner, due) in state.awaiting_rollups() {
+            let end_unix_nano = due.end.min(finished_unix_nano);
+            if end_unix_nano <= due.start || !share.has_tenant(&owner) {
+                continue;
+            }
+            let has_floor = |name: &&String| {
+                **name == owner
+                    || owner.is_empty() && state.own_retention_seconds(name, Signal::Metrics).is_none()
+            };
+            let tenants =
+                Vec::from_iter(listing.write_times.keys().filter(has_floor).map(|name| Tenant::new(name)));
+            outcome = outcome.and(self.raise_floor(owner, &tenants, Window::of(end_unix_nano)).await);
+        }
+        outcome
+    }
+
+    /// Raises the floor of `tenants` towards `end`. Builds the first day that is not current itself, because duplicate rows can keep
+    /// a day outdated although its owner has built it. Stops before the next such day.
+    async fn raise_floor(&self, owner: String, tenants: &[Tenant], end: Window) -> Result<(), QueryError> {
+        let mut pending = BTreeMap::<Day, Vec<_>>::new();
+        for tenant in tenants {
+            let policy = self.data.read.leaf_client.rollup_policy(tenant);
+            let floor = Window::of(policy.floor_unix_nano);
+            if policy.tiers.is_empty() || floor >= end {
+                continue;
+            }
+            let days = Day::of(floor)..Day(Day::of(Window(end.0 - 1)).0 + 1);
+            let request = CoverageRequest { days: days.clone(), resolutions: policy.resolutions().collect() };
+            let coverage = self.data.query(tenant, request).await?;
+            for day in coverage.days().into_iter().filter(|day| days.contains(day)) {
+                let mut states = policy.buildable_states(&coverage, day);
+                states.retain(|(_, state)| *state != DayState::Current);
+                if !states.is_empty() && coverage.has_raw_points(day) {
+                    let resolutions = Vec::from_iter(states.into_iter().map(|(resolution, _)| resolution));
+                    pending.entry(day).or_default().push((
+                        tenant,
+                        resolutions,
+                        coverage.deduplicated_unix_nano(day),
+                    ));
+                }
+            }
+        }
+        if let Some((day, builds)) = pending.pop_first() {
+            for (tenant, resolutions, deduplicated_unix_nano) in builds {
+                if !self.build_day(tenant, day, &resolutions, deduplicated_unix_nano).await? {
+                    return Ok(());
+                }
+            }
+        }
+        let before = pending.keys().next().map_or(end, |day| day.windows().start);
+        let proposed = self.meta.propose(Command::ExpireRolledUp { tenant: owner, before }).await;
+        proposed.map(drop).map_err(|error| {
+            QueryError::new(QueryErrorKind::Unavailable, format!("cannot expire the raw samples: {error}"))
+        })
+    }
+
     /// Builds the due days of this front's share. Returns whether none is left.
     async fn update_tenant(
         &self,
@@ -194,10 +257,8 @@ impl RollupWriter {
                 return outcome.map(|()| !progress.iter().any(is_pending));
             };
             attempted.insert(day);
-            // The clock of a storage node may be ahead.
-            let started_unix_nano = self.data.now_unix_nanos().max(coverage.deduplicated_unix_nano(day));
-            match self.build_day(tenant, day, &resolutions, started_unix_nano).await {
-                Ok(()) => {
+            match self.build_day(tenant, day, &resolutions, coverage.deduplicated_unix_nano(day)).await {
+                Ok(_) => {
                     let has_changed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
                     progress.insert(
                         day,
@@ -210,14 +271,17 @@ impl RollupWriter {
         outcome.map(|()| false)
     }
 
-    /// Writes the missing and outdated blocks of a day, and then its checkpoints.
+    /// Writes the missing and outdated blocks of a day, and then its checkpoints. Returns false if it has points, but still
+    /// lacks a checkpoint.
     async fn build_day(
         &self,
         tenant: &Tenant,
         day: Day,
         resolutions: &[Resolution],
-        started_unix_nano: u64,
-    ) -> Result<(), QueryError> {
+        deduplicated_unix_nano: u64,
+    ) -> Result<bool, QueryError> {
+        // The clock of a storage node may be ahead.
+        let started_unix_nano = self.data.now_unix_nanos().max(deduplicated_unix_nano);
         let started = Instant::now();
         let mut total = NewBlocks::default();
         let mut slices = 1;
@@ -245,8 +309,10 @@ impl RollupWriter {
         }
         let request = CoverageRequest { days: day..Day(day.0 + 1), resolutions: resolutions.to_vec() };
         let coverage = self.data.query(tenant, request).await?;
+        let mut has_checkpoints = true;
         for &resolution in resolutions {
             let rows = coverage.checkpoint_rows(tenant, resolution, day, &total, started_unix_nano);
+            has_checkpoints &= !rows.is_empty() || coverage.has_checkpoint(resolution, day);
             if !rows.is_empty() {
                 self.data.write(&rollup_tenant(tenant, resolution), Rows::Metrics(rows), 0).await?;
             }
@@ -255,7 +321,7 @@ impl RollupWriter {
         let points = total.points.values().sum::<u64>();
         let seconds = started.elapsed().as_secs();
         info!(tenant = %tenant.0, %day, points, seconds, "built the rollups of a day");
-        Ok(())
+        Ok(has_checkpoints || points == 0)
     }
 
     /// Returns each shard that can have points of a day, with the windows in which it was in use.

@@ -19,7 +19,7 @@ use crate::cluster_view::ClusterView;
 use crate::config::{Config, ConfigError};
 use crate::deletion::{Deletions, LateSearches, evict_deleted_series};
 use crate::derived::DataAccess;
-use crate::derived::rollups::RollupWriter;
+use crate::derived::rollups::{RollupCounters, RollupWriter};
 use crate::derived::sampling::{AdaptiveSampling, SamplingCounters, SamplingTasks, TailSampling};
 use crate::derived::statistics::StatisticsWriter;
 use crate::gatherer::Gatherer;
@@ -51,7 +51,7 @@ pub(super) struct Front {
     pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
     pub statistics: StatisticsWriter,
-    pub rollups: RollupWriter,
+    pub rollups: Arc<RollupCounters>,
     pub jobs: Arc<JobRunner>,
     pub ruler: Arc<Ruler>,
     pub head_sampler: Arc<HeadSampler>,
@@ -138,15 +138,9 @@ impl Front {
         let jobs = JobRunner::new(local_front.clone(), peers.clone());
         let ruler = Ruler::new(config, local_front, of_rules, receive.clone())?;
         let statistics = StatisticsWriter {
-            data: data.clone(),
-            view: view.clone(),
-            interval: config.statistics.interval,
-            counters: Arc::default(),
-        };
-        let rollups = RollupWriter {
             data,
             view: view.clone(),
-            interval: config.rollups.interval,
+            interval: config.statistics.interval,
             counters: Arc::default(),
         };
         Ok(Front {
@@ -157,7 +151,7 @@ impl Front {
             slow_log,
             restore,
             statistics,
-            rollups,
+            rollups: Arc::default(),
             jobs,
             ruler,
             head_sampler,
@@ -208,8 +202,15 @@ impl Front {
         if !self.statistics.interval.is_zero() {
             self.spawn_job(env, self.statistics.clone(), stop);
         }
-        if !self.rollups.interval.is_zero() {
-            self.spawn_job(env, self.rollups.clone(), stop);
+        if !config.rollups.interval.is_zero() {
+            let rollups = RollupWriter {
+                data: self.statistics.data.clone(),
+                view: self.view.clone(),
+                meta: gatherer.meta.clone(),
+                interval: config.rollups.interval,
+                counters: self.rollups.clone(),
+            };
+            self.spawn_job(env, rollups, stop);
         }
     }
 

@@ -405,7 +405,7 @@ fn add_derived(front: &Front, metrics: &mut Vec<Metric>) {
             Metric::counter("oteld.statistics.minutes", "{minute}", help, minutes).with("result", result),
         );
     }
-    let rollups = &front.rollups.counters;
+    let rollups = &front.rollups;
     let sampling = &front.sampling;
     for (name, unit, help, count) in [
         (

@@ -103,7 +103,7 @@ async fn rollups_include_late_points_and_survive_expiry_and_restore() {
     front.expect_ctl("retention set rollups-5m off --yes", 0, &["disabled"]);
     let backup = dir.path().join("backup").display().to_string();
     front.expect_ctl(&format!("backup {backup}"), 0, &[]);
-    let (_node, restored) = single_node(&dir.path().join("node"), &[]).await;
+    let (_node, restored) = single_node(&dir.path().join("node"), &["rollups.interval=200ms"]).await;
     restored.expect_ctl("retention set metrics 30d --yes --now", 0, &[]);
     restored.expect_ctl(&format!("--tenant default restore {backup}"), 0, &[]);
     assert_eq!(value(&restored, sum, end, "auto").await, exact);
@@ -145,4 +145,24 @@ async fn restore_has_the_values_that_were_resent_after_the_rollups() {
     restored.expect_ctl(&format!("backup {backup}-2"), 0, &[]);
     let sum = value(&restored, "sum(sum_over_time(load[3d]))", start + 3 * DAY, "auto").await;
     assert_eq!(sum, Ok((json!("4360"), false)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn raw_points_expire_only_after_their_day_is_rolled_up() {
+    let dir = TempDir::new().unwrap();
+    let (_node, front) = single_node(&dir.path().join("node"), &["rollups.interval=2s"]).await;
+    // The owner of a day would wait 60 rounds for the flush of these points.
+    let start = (now() / DAY - 7) * DAY;
+    let points = (0..2 * 24 * 60).map(|minute| (start + minute * MINUTE + MINUTE / 2, 1.0));
+    front.store(&metrics("a", "load", false, points), Way::Grpc).await;
+    front.expect_ctl("retention set rollups-1h 1y", 0, &[]);
+    front.expect_ctl("retention set metrics 2h --yes --now", 0, &[]);
+
+    let sum = "sum(sum_over_time(load[2d]))";
+    until_within(5 * PATIENCE, "the raw points expire", async || {
+        let found = value(&front, sum, start + 2 * DAY, "raw").await?;
+        if found.0.is_null() { Ok(()) } else { Err(format!("{found:?}").into()) }
+    })
+    .await;
+    assert_eq!(value(&front, sum, start + 2 * DAY, "auto").await, Ok((json!("2880"), false)));
 }

@@ -18,6 +18,7 @@ use oteld_api::admin::settings::{
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::ProposeError;
 use oteld_types::policy::HashKey;
+use oteld_types::{Signal, Window};
 
 use super::expiry::stored_rows;
 use crate::auth::AuditDetail;
@@ -65,6 +66,7 @@ async fn restore_settings(
     }
     // Otherwise, rows would be reported as restored and expire a moment later.
     gatherer.await_cluster_time().await;
+    gatherer.expire_absent_metrics().await?;
     Ok((Extension(AuditDetail(outcome.changes.join("; "))), Json(outcome)))
 }
 
@@ -85,6 +87,22 @@ impl Gatherer {
             new_hash_key: HashKey(self.env.random.next_u128().to_le_bytes()),
         };
         self.env.tasks.blocking(move || plan::plan(target, &request)).await
+    }
+
+    /// Raises the floors that await rollups, if there are no points to roll up. The job would do so only during the restore.
+    async fn expire_absent_metrics(&self) -> Result<(), AdminError> {
+        let awaiting = self.meta.state().awaiting_rollups();
+        if awaiting.is_empty() {
+            return Ok(());
+        }
+        let stored = stored_rows(&self.gather().await);
+        let metrics = stored.iter().filter(|rows| rows.signal == Signal::Metrics);
+        let oldest_unix_nano = metrics.map(|rows| rows.oldest_unix_nano).min().unwrap_or(u64::MAX);
+        let absent = awaiting.into_iter().filter(|(_, due)| due.end <= oldest_unix_nano);
+        let commands = Vec::from_iter(
+            absent.map(|(tenant, due)| Command::ExpireRolledUp { tenant, before: Window::of(due.end) }),
+        );
+        self.commit_all(commands).await
     }
 
     /// Commits commands as one Raft log entry. Fails if any of them is rejected.

@@ -155,6 +155,10 @@ impl Coverage {
         windows.copied().map(Day::of).chain(of_blocks).collect()
     }
 
+    pub fn has_raw_points(&self, day: Day) -> bool {
+        day.each_window().any(|window| self.has_raw(window))
+    }
+
     /// Returns whether a build of the day has finished.
     pub fn has_checkpoint(&self, resolution: Resolution, day: Day) -> bool {
         self.expected_blocks.contains_key(&(resolution, day)) || self.points(resolution, day.windows()) > 0
@@ -210,7 +214,7 @@ impl Coverage {
         let lacks_raw = |window: Window| {
             // Without a checkpoint, it is not known which windows had points.
             let was_rolled_up = self.window_points(resolution, window) > 0
-                || !self.has_checkpoint(resolution, day) && !day.each_window().any(|of| self.has_raw(of));
+                || !self.has_checkpoint(resolution, day) && !self.has_raw_points(day);
             window < floor || was_rolled_up && !self.has_raw(window)
         };
         self.lacks_blocks(resolution, day) && (windows.start.0..windows.end.0).map(Window).any(lacks_raw)
