@@ -120,9 +120,11 @@ impl Tenant<'_> {
         let to = [FULL.name, MAILBOX.name];
         let email = json!({ "type": "email", "to": to, "from": "oteld@example.org", "host": HOST, "port": MAIL_PORT, "security": "none" });
         self.save_destination("mail", MAILBOX.team, email).await?;
+        self.model.destinations = vec![PAGER.name, REPAIRED.name, "mail"];
         self.model.failing_destinations.push("mail");
 
         self.model.rules = rules();
+        self.model.recording_rules.push("calm");
         let loaded_ms = self.load_rules().await?;
         self.model.rules.iter_mut().for_each(|rule| rule.loaded_ms = loaded_ms);
         // The first silence ends, the second begins after its alert was announced, and the third outlasts the run.

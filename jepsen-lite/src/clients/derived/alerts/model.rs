@@ -7,6 +7,8 @@ use std::ops::Range;
 
 /// The time between two evaluations of a rule.
 pub(super) const INTERVAL_MS: u64 = 2_000;
+/// A sender is steady only after points in ten intervals of 90 s, of which the first and the last are this far apart.
+const STEADY_MS_MIN: u64 = 8 * 90_000;
 
 /// An alert for each series of `metric` that has a value `above` a threshold within the window.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +58,8 @@ pub(super) struct Notice {
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) rules: Vec<Rule>,
+    pub(super) recording_rules: Vec<&'static str>,
+    pub(super) destinations: Vec<&'static str>,
     pub(super) points: Vec<Point>,
     /// By the id of the series whose alerts they select.
     pub(super) silences: BTreeMap<u64, Range<u64>>,
@@ -137,10 +141,10 @@ impl Model {
         owed
     }
 
-    /// Returns why `recipient` must not get `notice`; `None` if it may. Built-in alerts may fire at any time.
+    /// Returns why `recipient` must not get `notice`; `None` if it may.
     pub(super) fn objection(&self, recipient: &Recipient, notice: &Notice) -> Option<&'static str> {
         if !notice.label("oteld_health").is_empty() {
-            return None;
+            return self.objection_to_built_in(recipient, notice);
         }
         let Some(rule) = self.rules.iter().find(|rule| rule.name == notice.label("alertname")) else {
             return Some("there is no such rule");
@@ -163,6 +167,34 @@ impl Model {
         }
         (!notice.is_firing && notice.at_ms < point.time_ms + rule.window_ms)
             .then_some("the condition still holds")
+    }
+
+    /// Faults of the cluster can make any rule or destination fail. The tenant must have a destination for all alerts.
+    fn objection_to_built_in(&self, recipient: &Recipient, notice: &Notice) -> Option<&'static str> {
+        let rule = self.rules.iter().find(|rule| rule.name == notice.label("rule"));
+        let is_possible = match notice.label("alertname") {
+            "RuleFailing" => {
+                rule.is_some() || self.recording_rules.iter().any(|name| *name == notice.label("rule"))
+            }
+            "AlertStorm" => rule.is_some_and(|rule| {
+                rule.limit > 0
+                    && self.points.iter().filter(|point| rule.fires_for(point)).count() > rule.limit
+            }),
+            "DestinationFailing" => self.destinations.iter().any(|name| *name == notice.label("destination")),
+            "SenderStopped" => {
+                let times = || self.points.iter().map(|point| point.time_ms);
+                times()
+                    .min()
+                    .zip(times().max())
+                    .is_some_and(|(first_ms, last_ms)| last_ms - first_ms >= STEADY_MS_MIN)
+            }
+            // The tenant has no retention, size limit or tail sampling.
+            _ => false,
+        };
+        if !is_possible {
+            return Some("its condition has never held");
+        }
+        (!recipient.selects(rule.map_or("", |rule| rule.team))).then_some("its selector does not match")
     }
 }
 
@@ -196,6 +228,18 @@ mod tests {
         assert_eq!(owed(&[alert("0"), alert("1")]), 1);
         assert_eq!(owed(&[alert("0"), storm()]), 2);
         assert_eq!(owed(&[alert("0"), alert("1"), storm()]), 0);
+    }
+
+    #[test]
+    fn built_in_alert_needs_its_condition() {
+        let is_allowed = |points, name, rule| {
+            let mut notice = notice(0, name, "rule", rule);
+            notice.labels.insert("oteld_health".to_owned(), "true".to_owned());
+            model(Rule { limit: 2, ..Rule::default() }, points).objection(&PAGER, &notice).is_none()
+        };
+        assert!(is_allowed(3, "AlertStorm", "Down") && !is_allowed(2, "AlertStorm", "Down"));
+        assert!(is_allowed(0, "RuleFailing", "Down") && !is_allowed(0, "RuleFailing", "Other"));
+        assert!(!is_allowed(3, "SenderStopped", "Down") && !is_allowed(3, "DeletionPending", "Down"));
     }
 
     #[test]
