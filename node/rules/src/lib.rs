@@ -15,6 +15,7 @@ mod batches;
 mod evaluate;
 mod results;
 mod expand;
+mod stored_alerts;
 mod lost_data;
 mod stopped_senders;
 mod series;

@@ -1,6 +1,5 @@
 //! Finds the services that sent steadily and have stopped, for the built-in alert. All times are Unix milliseconds.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -12,6 +11,7 @@ use crate::evaluate::Backend;
 use crate::group::Rule;
 use crate::health::{self, Finding};
 use crate::state::{Alert, RuleState, rfc3339};
+use crate::stored_alerts::StoredAlerts;
 
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
@@ -21,6 +21,8 @@ const STEADY_MS: i64 = 60 * MINUTE_MS;
 const NEW_STEADY_MS: i64 = 15 * MINUTE_MS;
 /// A front that starts to watch also notices the silences that began this much earlier.
 const CATCH_UP_MS: i64 = 10 * MINUTE_MS;
+/// A service that sends in batches may be silent for this much longer.
+const BATCH_MS_MAX: i64 = 15 * MINUTE_MS;
 /// After this time, a service is taken for retired.
 const ALERT_MS_MAX: i64 = DAY_MS;
 
@@ -45,15 +47,80 @@ impl Cadence {
 }
 
 /// The services that an evaluation has found to have rows from `since_ms` on.
-struct Sighting {
+#[derive(Clone)]
+struct Listing {
     since_ms: i64,
     services: BTreeSet<String>,
+}
+
+/// The services that have disappeared in one evaluation, and have not returned.
+#[derive(Clone)]
+struct Pause {
+    /// They had rows from this time on, but none from `since_ms` on.
+    listed_ms: i64,
+    since_ms: i64,
+    services: BTreeSet<String>,
+    /// Those that count as stopped only after [`BATCH_MS_MAX`].
+    batching: BTreeSet<String>,
+}
+
+/// What the previous evaluations have found about one signal.
+#[derive(Clone)]
+struct SignalWatch {
+    listing: Listing,
+    pauses: Vec<Pause>,
+    /// The services that have filled a pause with late rows, each with the [`Listing::since_ms`] of its return.
+    batching: BTreeMap<String, i64>,
+}
+
+impl SignalWatch {
+    fn new(listing: Listing) -> Self {
+        SignalWatch { listing, pauses: Vec::new(), batching: BTreeMap::new() }
+    }
+
+    /// Returns the findings about the services that count as stopped from `current` on.
+    async fn advance(
+        &mut self,
+        rows: &Rows<'_, impl Backend>,
+        current: Listing,
+    ) -> Result<Vec<Finding>, QueryError> {
+        let since_ms = current.since_ms;
+        let slot_ms = Cadence::of(rows.signal).slot_ms;
+        self.batching.retain(|_, returned_ms| since_ms - *returned_ms < STEADY_MS);
+        for pause in &mut self.pauses {
+            let returned = &pause.services & &current.services;
+            pause.services = &pause.services - &returned;
+            for service in rows.in_each_slot(returned, pause.since_ms..pause.since_ms + slot_ms).await? {
+                self.batching.insert(service, since_ms);
+            }
+        }
+
+        // Each with the times of its pause.
+        let mut silent = Vec::new();
+        for pause in self.pauses.extract_if(.., |pause| since_ms - pause.since_ms >= BATCH_MS_MAX) {
+            silent.push((&pause.services & &pause.batching, pause.listed_ms..pause.since_ms));
+        }
+        let services = &self.listing.services - &current.services;
+        let listed_ms = self.listing.since_ms;
+        let (batching, others): (BTreeSet<_>, BTreeSet<_>) =
+            services.iter().cloned().partition(|service| self.batching.contains_key(service));
+        silent.push((others, listed_ms..since_ms));
+        self.pauses.push(Pause { listed_ms, since_ms, services, batching });
+        self.listing = current;
+
+        let mut findings = Vec::new();
+        for (services, time_ms) in silent {
+            let stopped = rows.steady(services, time_ms.start).await?;
+            findings.extend(stopped.iter().map(|service| finding(service, rows.signal, time_ms.end)));
+        }
+        Ok(findings)
+    }
 }
 
 /// Compares the senders of consecutive evaluations. A service whose rows always arrive late is in none, and raises nothing.
 #[derive(Default)]
 pub(crate) struct SenderWatch {
-    sightings: BTreeMap<Signal, Sighting>,
+    signals: BTreeMap<Signal, SignalWatch>,
 }
 
 impl SenderWatch {
@@ -65,32 +132,58 @@ impl SenderWatch {
         state: &mut RuleState,
         time_ms: i64,
     ) -> Result<BTreeMap<Labels, Alert>, QueryError> {
+        if state.started_at_ms.is_none() {
+            state.alerts = restored(backend, rule, time_ms).await?;
+        }
         // After an outage or a restart, senders are silent until they retry.
         let is_settled = state.has_current_data(time_ms) && !state.is_restoring(time_ms);
         let mut alerts = BTreeMap::new();
-        let mut sightings = Vec::new();
+        // A failed evaluation must leave the pauses to the next.
+        let mut signals = self.signals.clone();
         for signal in Signal::ALL {
             let rows = Rows { backend, signal };
             let since_ms = time_ms - Cadence::of(signal).silence_ms;
-            let current = rows.sighting(since_ms).await?;
+            let current = rows.listing(since_ms).await?;
             alerts.extend(continued(state, signal, &current.services, time_ms));
 
-            let previous = match self.sightings.entry(signal) {
-                Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(rows.sighting(since_ms - CATCH_UP_MS).await?),
+            let mut watch = match signals.remove(&signal) {
+                Some(watch) => watch,
+                None => SignalWatch::new(rows.listing(since_ms - CATCH_UP_MS).await?),
             };
             if is_settled {
-                let stopped = rows.steady(&previous.services - &current.services, previous.since_ms).await?;
-                let findings = stopped.iter().map(|service| finding(service, signal, since_ms));
-                for (labels, alert) in health::alerts(rule, findings.collect(), time_ms) {
+                for (labels, alert) in health::alerts(rule, watch.advance(&rows, current).await?, time_ms) {
                     alerts.entry(labels).or_insert(alert);
                 }
-                sightings.push((signal, current));
             }
+            signals.insert(signal, watch);
         }
-        self.sightings.extend(sightings);
+        self.signals = signals;
         Ok(alerts)
     }
+}
+
+/// Returns the alerts that were firing when all fronts stopped, and whose services have sent nothing since.
+async fn restored(
+    backend: &impl Backend,
+    rule: &Rule,
+    time_ms: i64,
+) -> Result<BTreeMap<Labels, Alert>, QueryError> {
+    let mut silent = BTreeMap::<(Signal, i64), BTreeSet<String>>::new();
+    let stored = StoredAlerts { backend, rule, time_ms, lookback_ms: ALERT_MS_MAX };
+    for (labels, active_at_ms) in stored.firing().await? {
+        if let Some(signal) = Signal::ALL.into_iter().find(|signal| signal.name() == labels.get(SIGNAL)) {
+            silent.entry((signal, active_at_ms)).or_default().insert(labels.get(SERVICE).to_owned());
+        }
+    }
+    let mut alerts = BTreeMap::<Labels, Alert>::new();
+    for ((signal, active_at_ms), services) in silent {
+        let sending = Rows { backend, signal }.senders(active_at_ms..i64::MAX).await?;
+        let since_ms = active_at_ms - Cadence::of(signal).silence_ms;
+        let findings = services.difference(&sending).map(|service| finding(service, signal, since_ms));
+        alerts.extend(health::alerts(rule, findings.collect(), active_at_ms));
+    }
+    alerts.values_mut().for_each(|alert| alert.fired_at_ms = Some(alert.active_at_ms));
+    Ok(alerts)
 }
 
 fn finding(service: &str, signal: Signal, since_ms: i64) -> Finding {
@@ -132,8 +225,8 @@ impl<B: Backend> Rows<'_, B> {
         self.backend.senders(SendersRequest::new(self.signal, time_ms), &[]).await
     }
 
-    async fn sighting(&self, since_ms: i64) -> Result<Sighting, QueryError> {
-        Ok(Sighting { since_ms, services: self.senders(since_ms..i64::MAX).await? })
+    async fn listing(&self, since_ms: i64) -> Result<Listing, QueryError> {
+        Ok(Listing { since_ms, services: self.senders(since_ms..i64::MAX).await? })
     }
 
     /// Returns the `services` that were steady until `end_ms`.

@@ -116,6 +116,64 @@ fn start(options: DeliveryOptions) -> (Front, Tenant) {
     (Front::new(Ledger::default()), Tenant::new(options))
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// One front observes in every tick, and the other only after a change of the digest or of a silence. Host 2 is not selected.
+    #[test]
+    fn skipped_scans_would_find_no_message(
+        ticks in prop::collection::vec((prop::option::of(prop::collection::btree_set(0..3_usize, 0..3)), 0..12_u8), 1..40),
+    ) {
+        let options = DeliveryOptions {
+            selector: r#"host!="2""#.into(),
+            group_interval: "2m".into(),
+            repeat_interval: "5m".into(),
+            ..DeliveryOptions::default()
+        };
+        let (mut eager, mut tenant) = start(options);
+        let mut lazy = Front::new(Ledger::default());
+        let mut down = BTreeSet::new();
+        let mut digest = 0;
+        let mut next_ms = 0;
+        for (change, event) in ticks {
+            down = change.unwrap_or(down);
+            match event {
+                0 => tenant.silence(r#"host="0""#, 3),
+                1 => tenant.state = RuleState::default(),
+                _ => {}
+            }
+            tenant.evaluate(down.iter().copied());
+            let Tenant { state, policy, now_ms, .. } = &tenant;
+            let route = tenant.route();
+            let expected = eager.due(&tenant, Some(state));
+            let digest_of = |front: &Front| front.ledger.alert_digest([state].into_iter(), policy);
+            let is_outdated = event == 0 || *now_ms >= next_ms || !lazy.observer.is_settled() || digest_of(&lazy) != digest;
+            let found = if is_outdated { lazy.due(&tenant, Some(state)) } else { None };
+            prop_assert_eq!(&found, &expected);
+            if let Some(message) = found {
+                eager.ledger.record_delivery(route, &message, *now_ms);
+                lazy.ledger.record_delivery(route, &message, *now_ms);
+            }
+            if is_outdated {
+                digest = digest_of(&lazy);
+                let due_ms = lazy.ledger.next_due_ms(route, &route.recipients[0], policy, *now_ms);
+                next_ms = due_ms.min(policy.next_change_ms(*now_ms));
+            }
+        }
+    }
+}
+
+#[test]
+fn evaluation_that_changes_no_alert_needs_no_scan() {
+    let (mut front, mut tenant) = start(DeliveryOptions::default());
+    let digests = [&[1][..], &[1], &[1, 2]].map(|down| {
+        front.tick(&mut tenant, down);
+        assert!(front.observer.is_settled());
+        front.ledger.alert_digest([&tenant.state].into_iter(), &tenant.policy)
+    });
+    assert!(digests[0] == digests[1] && digests[1] != digests[2]);
+}
+
 #[test]
 fn messages_follow_changes_and_the_two_intervals() {
     let options =

@@ -13,9 +13,9 @@ use crate::admin::notices::describe;
 
 /// When this front first saw the latest evaluation of each group. A step of the wall clock must not look like a stall.
 #[derive(Default)]
-pub(super) struct Sightings(BTreeMap<GroupId, (i64, Instant)>);
+pub(super) struct IdleTimes(BTreeMap<GroupId, (i64, Instant)>);
 
-impl Sightings {
+impl IdleTimes {
     /// Returns the time for which a group has been at the evaluation of `time_ms`.
     fn idle_ms(&mut self, id: &GroupId, time_ms: i64) -> i64 {
         if let Some((_, seen)) = self.0.get(id).filter(|(known_ms, _)| *known_ms == time_ms) {
@@ -105,10 +105,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn group_is_idle_only_while_its_evaluation_stays_the_same() {
-        let mut sightings = Sightings::default();
+        let mut times = IdleTimes::default();
         let mut idle_ms = Vec::new();
         for time_ms in [5, 5, 5, 3_600_005, 3_600_005] {
-            idle_ms.push(sightings.idle_ms(&GroupId::default(), time_ms));
+            idle_ms.push(times.idle_ms(&GroupId::default(), time_ms));
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(idle_ms, [0, 1000, 2000, 0, 1000]);

@@ -42,7 +42,7 @@ pub(crate) use self::catalog::Catalog;
 use self::catalog::GroupId;
 use self::delivery::{ClueCache, LedgerTable};
 pub(crate) use self::delivery::{Transport, kind_of, target_of};
-use self::findings::Sightings;
+use self::findings::IdleTimes;
 use self::metrics::Counters;
 use self::notify::Alertmanager;
 pub(crate) use self::notify::TENANT_LABEL;
@@ -72,7 +72,7 @@ pub struct Ruler {
     catalog_index: watch::Sender<u64>,
     ownership: Ownership,
     states: watch::Sender<StateTable>,
-    sightings: parking_lot::Mutex<Sightings>,
+    sightings: parking_lot::Mutex<IdleTimes>,
     scheduler: Scheduler,
     revision_credit: parking_lot::Mutex<Credit>,
     alertmanagers: Vec<Alertmanager>,
