@@ -112,10 +112,15 @@ pub(super) async fn restore(global: &GlobalOptions, options: &RestoreArguments) 
         problems.extend(unplanned.map(|what| format!("did not restore {what}")));
     }
     let totals = upload::upload_all(&client, &source, &uploads, &mut problems).await?;
-    if !settings.deferred.is_empty() {
-        // The plan accepted these settings when the cluster did not have the restored rows yet.
+    // The plan accepted tail sampling when the cluster did not have the restored rows yet. A rule file may have been loaded since.
+    let (rules, others): (Vec<_>, Vec<_>) =
+        settings.deferred.into_iter().partition(|setting| matches!(setting, Setting::RuleFile { .. }));
+    for (deferred, may_overwrite) in [(others, true), (rules, options.yes)] {
+        if deferred.is_empty() {
+            continue;
+        }
         let step = RestoreStep::AfterRows;
-        let request = RestoreSettings { settings: settings.deferred, may_overwrite: true, step, ..request };
+        let request = RestoreSettings { settings: deferred, may_overwrite, step, ..request.clone() };
         let last = client.restore_settings(&request).await?;
         last.changes.iter().for_each(|line| eprintln!("{line}"));
         problems.extend(last.dropped.iter().map(|what| format!("did not restore {what}")));
