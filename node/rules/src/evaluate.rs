@@ -18,7 +18,7 @@ use crate::state::{GroupState, RuleState, is_outage};
 use crate::stopped_senders::SenderWatch;
 
 /// The longest downtime of all fronts after which alerts are restored. Same as Prometheus' default.
-const OUTAGE_TOLERANCE_MS: i64 = 3_600_000;
+pub(crate) const OUTAGE_TOLERANCE_MS: i64 = 3_600_000;
 
 /// The annotation with which an alert passes the warning of its query on to its receivers.
 const WARNING_ANNOTATION: &str = "oteld_warning";
@@ -320,7 +320,7 @@ impl<B: Backend> Evaluator<B> {
         &self,
         rule: &Rule,
         Expansion { mut alerts, mut omitted }: Expansion,
-        state: &RuleState,
+        state: &mut RuleState,
         tick: Tick<'_>,
     ) -> Result<Expansion, QueryError> {
         if let Some(warning) = &state.warning {
@@ -337,6 +337,13 @@ impl<B: Backend> Evaluator<B> {
                 stored => {
                     series::restore(&mut alerts, stored.unwrap_or_default().vector, &self.external.labels)
                 }
+            }
+        }
+        if state.started_at_ms.is_none() {
+            let expander = Expander { backend: &self.backend, external: &self.external, rule, tick };
+            match Box::pin(Resolutions(expander).held_before(&alerts)).await {
+                Err(error) if is_outage(&error) => return Err(error),
+                held => state.adopt(held.unwrap_or_default(), tick.time_ms),
             }
         }
         Ok(Expansion { alerts, omitted })

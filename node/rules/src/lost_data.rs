@@ -11,11 +11,12 @@ use oteld_query::senders::{SendersRequest, Signal, UNNAMED_SENDER};
 use oteld_query::{QueryError, QueryErrorKind};
 
 use crate::batches::{metric_of, plan};
-use crate::evaluate::{Backend, Query, Tick, float_of};
+use crate::evaluate::{Backend, OUTAGE_TOLERANCE_MS, Query, Tick, float_of};
 use crate::expand::Expander;
 use crate::group::Language;
 use crate::health::Check;
-use crate::state::RuleState;
+use crate::state::{Alert, RuleState};
+use crate::stored_alerts::StoredAlerts;
 
 /// The samples of one export of a process are at most this far apart.
 const EXPORT_MS: i64 = 15_000;
@@ -112,6 +113,44 @@ impl<B: Backend> Resolutions<'_, B> {
         }
     }
 
+    /// Returns the alerts that were firing when all fronts stopped, and that are not `current` only because their data has stopped.
+    pub(crate) async fn held_before(
+        &self,
+        current: &BTreeMap<Labels, Alert>,
+    ) -> Result<BTreeMap<Labels, Alert>, QueryError> {
+        let Expander { backend, rule, tick, .. } = self.0;
+        let mut held = BTreeMap::new();
+        if rule.language != Language::PromQl {
+            return Ok(held);
+        }
+        let stored = StoredAlerts { backend, rule, time_ms: tick.query_ms, lookback_ms: OUTAGE_TOLERANCE_MS };
+        let mut stored = stored.firing().await?;
+        stored.retain(|labels, _| !current.contains_key(labels));
+        if stored.is_empty() {
+            return Ok(held);
+        }
+        let since_ms = tick.query_ms - OUTAGE_TOLERANCE_MS - HOLD_MS_MAX;
+        let Examination { mut stopped, silent, fading } =
+            self.examine(&Vec::from_iter(stored.keys()), Some(since_ms)).await?;
+        stopped.retain(|_, series| silent.services.contains(&series.service));
+        let mut last_samples = fading;
+        last_samples.extend(stopped.iter().map(|(labels, series)| (labels.clone(), series.last_sample_ms)));
+
+        // The result at the last sample shows whether the condition still held, and gives the annotations.
+        for (time_ms, together) in by_export(last_samples) {
+            let result = backend.query(Query::of(rule, tick.group, time_ms)).await?.vector;
+            let mut returned = self.0.alerts(result).await?.alerts;
+            returned.retain(|labels, _| together.contains_key(labels));
+            for (labels, mut alert) in returned {
+                alert.active_at_ms = stored[&labels];
+                alert.fired_at_ms = Some(tick.time_ms.min(alert.active_at_ms + rule.for_ms));
+                alert.set_last_sample(stopped.get(&labels).map(|series| series.last_sample_ms));
+                held.insert(labels, alert);
+            }
+        }
+        Ok(held)
+    }
+
     /// `known_ms` is the earliest last sample that previous examinations of the `alerts` have found.
     async fn examine(&self, alerts: &[&Labels], known_ms: Option<i64>) -> Result<Examination, QueryError> {
         let query_ms = self.0.tick.query_ms;
@@ -139,14 +178,13 @@ impl<B: Backend> Resolutions<'_, B> {
     }
 
     /// Keeps the `alerts` that the rule returns at about their time. Those within one export share a query.
-    async fn held_at(&self, mut alerts: BTreeMap<Labels, i64>) -> Result<BTreeMap<Labels, i64>, QueryError> {
+    async fn held_at(&self, alerts: BTreeMap<Labels, i64>) -> Result<BTreeMap<Labels, i64>, QueryError> {
         let Expander { backend, rule, tick, .. } = self.0;
         let mut held = BTreeMap::new();
-        while let Some(time_ms) = alerts.values().copied().max() {
+        for (time_ms, together) in by_export(alerts) {
             let result = backend.query(Query::of(rule, tick.group, time_ms)).await?.vector;
             let returned = BTreeSet::from_iter(self.0.labels(result).await?);
-            let together = alerts.extract_if(.., |_, last_ms| *last_ms > time_ms - EXPORT_MS);
-            held.extend(together.filter(|(labels, _)| returned.contains(labels)));
+            held.extend(together.into_iter().filter(|(labels, _)| returned.contains(labels)));
         }
         Ok(held)
     }
@@ -229,4 +267,13 @@ impl<B: Backend> Resolutions<'_, B> {
         };
         Ok(alerts.iter().filter_map(of_alert).collect())
     }
+}
+
+/// Groups the `alerts` whose times are within one export. Each group has its latest time.
+fn by_export(mut alerts: BTreeMap<Labels, i64>) -> Vec<(i64, BTreeMap<Labels, i64>)> {
+    let mut groups = Vec::new();
+    while let Some(time_ms) = alerts.values().copied().max() {
+        groups.push((time_ms, alerts.extract_if(.., |_, last_ms| *last_ms > time_ms - EXPORT_MS).collect()));
+    }
+    groups
 }

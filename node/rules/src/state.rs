@@ -307,6 +307,14 @@ impl RuleState {
             .map_or(i64::MAX, |started_ms| started_ms + RECOVERY_MS_MAX.min(started_ms - fired_ms))
     }
 
+    /// Adds the `alerts` that were firing when all fronts stopped. None resolves before its sender has had time to catch up.
+    pub(crate) fn adopt(&mut self, alerts: BTreeMap<Labels, Alert>, time_ms: i64) {
+        for (labels, alert) in alerts {
+            let hold_until_ms = time_ms + RECOVERY_MS_MAX.min(time_ms - alert.active_at_ms);
+            self.alerts.insert(labels, Alert { hold_until_ms, ..alert });
+        }
+    }
+
     pub(crate) fn erase(&mut self, erasures: &Erasures) {
         self.alerts.retain(|labels, alert| erasures.of_alert(labels, alert.active_at_ms).is_none());
         for alert in self.alerts.values_mut() {

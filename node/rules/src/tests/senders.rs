@@ -158,3 +158,26 @@ fn sender_of_batches_is_reported_only_once_they_stop() {
         assert_eq!((0..30).position(|_| world.step_with(&[]) == Firing), Some(18));
     }
 }
+
+#[test]
+fn alert_of_a_silent_service_is_held_across_a_restart() {
+    for rules in ["{alert: A, expr: input}", "{record: copy, expr: input}, {alert: A, expr: copy}"] {
+        let mut world = World::new(rules);
+        world.step_with(&[DISK]);
+        assert!((0..20).all(|_| world.step_with(&[]) == Firing));
+        world.restart(10);
+        let states = Vec::from_iter((0..30).map(|_| world.step_with(&[])));
+        assert_eq!(states, [vec![Firing; 29], vec![Inactive]].concat());
+        assert!(world.no_data_annotation().contains("stopped at 1970-01-01T16:41:00Z"));
+    }
+}
+
+#[test]
+fn restart_holds_no_alert_that_ended_before_its_sender_stopped() {
+    let mut world = World::new("{alert: A, expr: 'last_over_time(input[300s]) > 0'}");
+    assert_eq!(world.step_with(&[DISK]), Firing);
+    world.restart(1);
+    world.set(&[&[("__name__", "input")], DISK.0].concat(), 0.0);
+    world.restart(10);
+    assert_eq!(world.step_with(&[]), Inactive);
+}
