@@ -22,6 +22,8 @@ const RESOLVED_RETENTION_MS_MIN: i64 = 60_000;
 /// After an outage, senders and recording rules need time to deliver current data. Active alerts are held for as long as
 /// the outage lasted, up to this limit.
 const RECOVERY_MS_MAX: i64 = 5 * 60_000;
+/// The longest wait for the next batch of a sender.
+pub(crate) const BATCH_MS_MAX: i64 = 15 * 60_000;
 
 /// The annotation that says when the condition of a late alert held.
 pub const LATE_ANNOTATION: &str = "oteld_late";
@@ -382,6 +384,10 @@ impl RuleState {
     /// Makes the alert that a revision has found fire for at least `time_ms`.
     fn announce(&mut self, labels: Labels, late: Alert, time_ms: &Range<i64>) {
         let Some(late_ms) = late.late_ms.clone() else { return };
+        // If recent steps have arrived together, their sender may need as long for the next ones.
+        let announced_ms = self.alerts.get(&labels).and_then(|known| Some(known.late_ms.as_ref()?.end));
+        let batch_ms = BATCH_MS_MAX.min(late_ms.end - late_ms.start.max(announced_ms.unwrap_or(0)));
+        let wait_ms = if time_ms.start - late_ms.end <= batch_ms { batch_ms } else { 0 };
         let mut alert =
             match self.alerts.remove(&labels).filter(|known| known.state() != AlertState::Inactive) {
                 Some(known) if known.absent_since_ms.is_none() => known,
@@ -392,7 +398,7 @@ impl RuleState {
             };
         alert.active_at_ms = alert.active_at_ms.min(late.active_at_ms);
         alert.fired_at_ms.get_or_insert(time_ms.start);
-        alert.hold_until_ms = alert.hold_until_ms.max(time_ms.end);
+        alert.hold_until_ms = alert.hold_until_ms.max(time_ms.end + wait_ms);
         alert.add_late(late_ms);
         if self.is_barely_late(&alert) {
             alert.annotations.set(LATE_ANNOTATION, "");

@@ -10,7 +10,7 @@ use oteld_query::senders::{SendersRequest, Signal};
 use crate::evaluate::Backend;
 use crate::group::Rule;
 use crate::health::{self, Finding};
-use crate::state::{Alert, RuleState, rfc3339};
+use crate::state::{Alert, BATCH_MS_MAX, RuleState, rfc3339};
 use crate::stored_alerts::StoredAlerts;
 
 const MINUTE_MS: i64 = 60_000;
@@ -21,8 +21,6 @@ const STEADY_MS: i64 = 60 * MINUTE_MS;
 const NEW_STEADY_MS: i64 = 15 * MINUTE_MS;
 /// A front that starts to watch also notices the silences that began this much earlier.
 const CATCH_UP_MS: i64 = 10 * MINUTE_MS;
-/// A service that sends in batches may be silent for this much longer.
-const BATCH_MS_MAX: i64 = 15 * MINUTE_MS;
 /// After this time, a service is taken for retired.
 const ALERT_MS_MAX: i64 = DAY_MS;
 

@@ -435,6 +435,12 @@ fn sender_that_is_always_late_keeps_one_alert_firing() {
 }
 
 #[test]
+fn sender_of_batches_keeps_one_alert_firing() {
+    let events = Vec::from_iter((10..40).map(|minute| error(minute, 6 - minute % 5)));
+    assert_eq!(World::new(0, &events).run(70).firing[&0], (16..49).collect());
+}
+
+#[test]
 fn episodes_before_the_rule_or_within_a_silence_do_not_fire() {
     let world = World::new(0, &[error(-10, 15), error(10, 15)]);
     world.storage.0.lock().silenced_ms = Some(START_MS + 9 * MINUTE..=START_MS + 12 * MINUTE);
