@@ -10,7 +10,7 @@ use crate::batches::Dependencies;
 use crate::erasure::Erasures;
 use crate::expand::{Expander, Expansion};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
-use crate::health::{self, Check, Finding};
+use crate::health::{self, BuiltIn, Check, Finding};
 use crate::lost_data::Resolutions;
 use crate::results::{self, Product, RuleResult};
 use crate::series::{self, Output};
@@ -271,11 +271,13 @@ impl<B: Backend> Evaluator<B> {
     ) -> Vec<Result<RuleResult, QueryError>> {
         let (_, rule) = batch[0];
         // A check is no query, so it is alone in its batch.
-        let alerts = match Check::of(rule) {
-            Some(Check::SenderStopped) => {
+        let alerts = match BuiltIn::of(rule) {
+            Some(BuiltIn::SenderStopped) => {
                 self.senders.alerts(&self.backend, rule, &mut states[0], tick.time_ms).await
             }
-            Some(check) => Ok(health::alerts(rule, self.backend.findings(check), tick.time_ms)),
+            Some(BuiltIn::Check(check)) => {
+                Ok(health::alerts(rule, self.backend.findings(check), tick.time_ms))
+            }
             None => {
                 let rules = Vec::from_iter(batch.iter().map(|(_, rule)| *rule));
                 let active =
@@ -301,7 +303,7 @@ impl<B: Backend> Evaluator<B> {
             Ok(Product::Series(output)) => return Ok(output),
             Err(error) if rule.kind == RuleKind::Recording => return Err(error),
             // Checks must fire while storage is down, and while the tenant has too many alerts.
-            Ok(Product::Alerts(alerts)) if Check::of(rule).is_some() => Ok(alerts),
+            Ok(Product::Alerts(alerts)) if BuiltIn::of(rule).is_some() => Ok(alerts),
             Ok(Product::Alerts(alerts)) => self.admit(rule, alerts, state, tick).await,
             Err(error) => Err(error),
         };

@@ -27,39 +27,51 @@ const STALL_MS: i64 = 3 * 60_000;
 /// Receivers restart and limit their rates, and retries cover that.
 const DESTINATION_FOR_MS: i64 = 5 * 60_000;
 
-/// What a rule of these groups looks for.
+/// What a rule of the first group looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     RuleFailing,
     AlertStorm,
     DestinationFailing,
     DeletionPending,
+}
+
+/// A rule of these groups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BuiltIn {
+    Check(Check),
     /// The only rule of the second group. The evaluator has its findings.
     SenderStopped,
 }
 
-impl Check {
-    const ALL: [Check; 5] = [
-        Check::RuleFailing,
-        Check::AlertStorm,
-        Check::DestinationFailing,
-        Check::DeletionPending,
-        Check::SenderStopped,
+impl BuiltIn {
+    const ALL: [BuiltIn; 5] = [
+        BuiltIn::Check(Check::RuleFailing),
+        BuiltIn::Check(Check::AlertStorm),
+        BuiltIn::Check(Check::DestinationFailing),
+        BuiltIn::Check(Check::DeletionPending),
+        BuiltIn::SenderStopped,
     ];
 
-    pub(crate) fn of(rule: &Rule) -> Option<Check> {
-        Check::ALL.into_iter().find(|check| check.expression() == rule.expression)
+    pub(crate) fn of(rule: &Rule) -> Option<BuiltIn> {
+        BuiltIn::ALL.into_iter().find(|built_in| built_in.name_and_expression().1 == rule.expression)
     }
 
-    /// It is valid in no query language, so no file has it.
-    fn expression(self) -> &'static str {
+    /// The expression is valid in no query language, so no file has it.
+    fn name_and_expression(self) -> (&'static str, &'static str) {
         match self {
-            Check::RuleFailing => "failing_rules()",
-            Check::AlertStorm => "alert_storms()",
-            Check::DestinationFailing => "failing_destinations()",
-            Check::DeletionPending => "pending_deletions()",
-            Check::SenderStopped => "stopped_senders()",
+            BuiltIn::Check(Check::RuleFailing) => ("RuleFailing", "failing_rules()"),
+            BuiltIn::Check(Check::AlertStorm) => ("AlertStorm", "alert_storms()"),
+            BuiltIn::Check(Check::DestinationFailing) => ("DestinationFailing", "failing_destinations()"),
+            BuiltIn::Check(Check::DeletionPending) => ("DeletionPending", "pending_deletions()"),
+            BuiltIn::SenderStopped => ("SenderStopped", "stopped_senders()"),
         }
+    }
+
+    fn rule(self) -> Rule {
+        let (name, expression) = self.name_and_expression();
+        let for_ms = if self == BuiltIn::Check(Check::DestinationFailing) { DESTINATION_FOR_MS } else { 0 };
+        Rule { for_ms, ..Rule::promql(RuleKind::Alerting, name.to_owned(), expression.to_owned()) }
     }
 }
 
@@ -72,11 +84,7 @@ pub struct Finding {
 
 /// Returns the groups, given the default interval of the others.
 pub fn health_groups(default_interval_ms: i64) -> [Group; 2] {
-    let rule = |check: Check| Rule {
-        for_ms: if check == Check::DestinationFailing { DESTINATION_FOR_MS } else { 0 },
-        ..Rule::promql(RuleKind::Alerting, format!("{check:?}"), check.expression().to_owned())
-    };
-    let [in_memory @ .., senders] = Check::ALL.map(rule);
+    let [in_memory @ .., senders] = BuiltIn::ALL.map(BuiltIn::rule);
     let group = |name: &str, interval_ms, rules| Group {
         interval_ms: Some(interval_ms),
         ..Group::new(name.to_owned(), rules)
@@ -134,7 +142,7 @@ fn findings(
     let unevaluated = RuleState::default();
     let finding = |(key, rule): (_, &Rule)| {
         let summary = summary(rule, state.rules.get(&key).unwrap_or(&unevaluated));
-        let summary = summary.filter(|_| Check::of(rule).is_none())?;
+        let summary = summary.filter(|_| BuiltIn::of(rule).is_none())?;
         let mut labels = Labels::from_iter(rule.fixed_labels());
         for (name, value) in [("rule", &*rule.name), ("rule_group", &group.name), ("rule_file", file)] {
             labels.set(name, value);

@@ -35,9 +35,7 @@ pub use history::{PastEpisode, history_selectors, past_episodes};
 pub use revision::{History, LATENESS_MS_MAX, REVISION_PAUSE_MS_MAX, Reviser, Revision};
 pub use schedule::Schedule;
 pub use slo::{Objective, SLO_LABEL};
-pub use state::{
-    Alert, AlertState, GroupState, LATE_ANNOTATION, NO_DATA_ANNOTATION, RuleState, late_since_ms,
-};
+pub use state::{Alert, AlertState, GroupState, LATE_ANNOTATION, NO_DATA_ANNOTATION, RuleState};
 
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use crate::batches::{metric_of, plan};
 use crate::evaluate::{Backend, OUTAGE_TOLERANCE_MS, Query, Tick, float_of};
 use crate::expand::Expander;
 use crate::group::Language;
-use crate::health::Check;
+use crate::health::BuiltIn;
 use crate::state::{Alert, RuleState};
 use crate::stored_alerts::StoredAlerts;
 
@@ -74,7 +74,7 @@ impl<B: Backend> Resolutions<'_, B> {
             (state.alerts.iter_mut())
                 .filter(|(_, alert)| alert.resolved_at_ms == Some(time_ms) && alert.late_ms.is_none()),
         );
-        if resolved.is_empty() || rule.language != Language::PromQl || Check::of(rule).is_some() {
+        if resolved.is_empty() || rule.language != Language::PromQl || BuiltIn::of(rule).is_some() {
             return;
         }
         let known_ms = resolved.iter().filter_map(|(_, alert)| alert.last_sample_ms).min();

@@ -149,6 +149,12 @@ impl Alert {
         self.late_ms = Some(late_ms);
     }
 
+    /// Returns the first time at which the condition held, if the alert is announced as late.
+    pub fn late_since_ms(&self) -> Option<i64> {
+        let late_ms = self.late_ms.as_ref().filter(|_| !self.annotations.get(LATE_ANNOTATION).is_empty());
+        late_ms.map(|late_ms| late_ms.start)
+    }
+
     /// Sets [`Alert::last_sample_ms`] and its annotation.
     pub(crate) fn set_last_sample(&mut self, time_ms: Option<i64>) {
         let text = time_ms.map(|time_ms| {
@@ -455,12 +461,6 @@ impl RuleState {
         self.started_at_ms.get_or_insert(time_ms);
         (self.alerts, self.advanced_at_ms) = (current, Some(time_ms));
     }
-}
-
-/// Returns the first time in the [`LATE_ANNOTATION`] of an alert, which also reaches those who have only its annotations.
-pub fn late_since_ms(annotations: &Labels) -> Option<i64> {
-    let mut words = annotations.get(LATE_ANNOTATION).split([' ', ',']);
-    words.find_map(|word| DateTime::parse_from_rfc3339(word).ok()).map(|time| time.timestamp_millis())
 }
 
 /// Formats a time for an annotation.

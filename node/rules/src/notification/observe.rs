@@ -7,7 +7,7 @@ use oteld_query::promql::Labels;
 use super::ledger::{Episode, EpisodeKey, Ledger, fingerprint, hash_words, keys_of};
 use super::policy::Policy;
 use crate::group::Rule;
-use crate::state::{Alert, AlertState, LATE_ANNOTATION, RuleState};
+use crate::state::{Alert, AlertState, RuleState};
 
 /// Maximum number of open episodes per alert name. Further alerts wait until one ends.
 pub(crate) const OPEN_PER_NAME_MAX: usize = 1000;
@@ -147,14 +147,6 @@ impl Observer {
                 self.missing_since_ms.insert(*key, since_ms);
             }
         }
-    }
-}
-
-impl Alert {
-    /// Returns the first time at which the condition held, if the alert is announced as late.
-    pub fn late_since_ms(&self) -> Option<i64> {
-        let late_ms = self.late_ms.as_ref().filter(|_| !self.annotations.get(LATE_ANNOTATION).is_empty());
-        late_ms.map(|late_ms| late_ms.start)
     }
 }
 

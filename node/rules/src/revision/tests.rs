@@ -374,11 +374,13 @@ fn alert_with_the_label_alertstate_does_not_fire_again() {
 
 #[test]
 fn late_episode_fires_once_and_says_when_it_happened() {
-    let world = World::new(0, &[error(10, 120)]).run(160);
+    let world = World::new(0, &[error(10, 120)]).run(131);
+    let (_, alert) = world.state.rules.values().flat_map(RuleState::active).next().unwrap();
+    assert_eq!(alert.late_since_ms(), Some(START_MS + 10 * MINUTE));
+    let world = world.run(29);
     assert_eq!(world.firing[&0], [130, 131, 132].into());
     let said = "The condition held from 1970-01-07T22:50:00Z to 1970-01-07T22:51:00Z, according to data that arrived later.";
     assert_eq!(world.late_annotations, [said.to_owned()].into());
-    assert_eq!(late_since_ms(&Labels::from_iter([(LATE, said)])), Some(START_MS + 10 * MINUTE));
     let recorded = (0..160).filter(|minute| !world.stored("ALERTS", "firing", *minute).is_empty());
     assert_eq!(Vec::from_iter(recorded), [10, 11]);
 }

@@ -40,7 +40,7 @@ impl Ruler {
                 Vec::new()
             }
             Check::RuleFailing => self.in_groups(tenant, |id, group, state| {
-                let idle_ms = self.sightings.lock().idle_ms(id, state.time_ms);
+                let idle_ms = self.idle_times.lock().idle_ms(id, state.time_ms);
                 failing_rules(&id.file, group, state, interval_ms, idle_ms)
             }),
             Check::AlertStorm => {
@@ -48,7 +48,6 @@ impl Ruler {
             }
             Check::DestinationFailing => self.failing_destinations(tenant),
             Check::DeletionPending => pending_deletions(&self.local.view.state(), tenant),
-            Check::SenderStopped => Vec::new(),
         }
     }
 

@@ -45,7 +45,7 @@ impl Ruler {
                     self.states.send_modify(|table| table.erase(&catalog));
                     self.erase_ledgers(&catalog);
                 }
-                self.sightings.lock().retain(&catalog);
+                self.idle_times.lock().retain(&catalog);
                 tasks.retain(|id, _| catalog.groups.contains_key(id));
                 for (id, group) in &catalog.groups {
                     let task = tasks.entry(id.clone()).or_insert_with(|| {
