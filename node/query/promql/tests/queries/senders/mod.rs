@@ -248,31 +248,6 @@ fn a_restart_behind_gateways_continues_the_series() {
     check_steps(5_653_168_842_076_136_587).unwrap();
 }
 
-#[test]
-#[ignore = "temporary"]
-#[allow(clippy::disallowed_methods)]
-fn sweep() {
-    let mode = std::env::var("MODE").unwrap();
-    if mode == "scripts" {
-        for (file, report) in crate::runner::run_directory(std::env::var("DIR").unwrap().as_ref()).unwrap() {
-            report.failures.iter().for_each(|failure| println!("{file}:{failure}"));
-            println!("SCORE {} {} {file}", report.passed, report.evaluations);
-        }
-        return;
-    }
-    let number = |name| std::env::var(name).unwrap().parse::<u64>().unwrap();
-    let words = std::env::var("WORDS").unwrap();
-    let seeds = (number("FROM")..).filter(|seed| {
-        let text = describe(&Scenario::generate(*seed));
-        words.split(' ').all(|word| text.contains(word))
-    });
-    for seed in seeds.take(number("COUNT") as usize) {
-        if let Err(error) = if mode == "steps" { check_steps(seed) } else { check_truth(seed) } {
-            println!("{seed} {error}");
-        }
-    }
-}
-
 /// The seed is fixed unless `PROPTEST_RNG_SEED` is set, as `.ci/run` does with a new one for every commit.
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
