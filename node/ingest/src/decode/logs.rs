@@ -48,6 +48,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                         hash: builder.hash_log(&record, stream.id.0 as u64),
                         times_unix_nano: [record.time_unix_nano, record.observed_time_unix_nano],
                         has_uid: false,
+                        has_secret: false,
                     };
                     decoder.identify(builder, stream.id, &mut record, &mut fingerprint, ordinal);
                     builder.push_log(&stream, &record);

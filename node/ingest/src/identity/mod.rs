@@ -10,6 +10,7 @@ mod writers;
 
 use oteld_columnar::batch::WriteRows;
 use oteld_columnar::model::RequestId;
+use oteld_types::policy::Redactor;
 
 pub(crate) use self::deltas::{DELTA_BYTES, PointBlock};
 pub(crate) use self::records::{FINGERPRINT_BYTES, Fingerprint};
@@ -82,7 +83,23 @@ impl Identity {
     }
 }
 
+/// Replaces a hash of unredacted text by one that takes the tenant's secret key to compute. Otherwise, a reader of the stored
+/// hash could test guesses of that text.
+pub fn conceal(redactor: &Redactor, hash: u128) -> u128 {
+    u128::from_str_radix(&redactor.hash(&hash.to_le_bytes()), 16).expect("a hash has 32 hexadecimal digits")
+}
+
 impl Evidence {
+    /// [Conceals](conceal) the hashes of the entries that redaction has changed. The others keep their identities, whatever
+    /// the rules and the key are.
+    pub fn conceal(&mut self, redactor: &Redactor) {
+        if let Notes::Entries(entries) = &mut self.0 {
+            for entry in entries.iter_mut().filter(|entry| entry.has_secret) {
+                entry.hash = conceal(redactor, entry.hash.into()) as u64;
+            }
+        }
+    }
+
     /// Sets the deduplication keys of `rows`, which must be as they were decoded.
     pub fn identify(&self, rows: &mut WriteRows, attempt: Attempt) -> Identity {
         match (&self.0, rows) {

@@ -33,6 +33,8 @@ pub(crate) struct Fingerprint {
     pub(crate) times_unix_nano: [u64; 2],
     /// Whether the sender has declared that equal records are copies. The decoder has then set the key.
     pub(crate) has_uid: bool,
+    /// Whether `hash` covers text that redaction has removed.
+    pub(crate) has_secret: bool,
 }
 
 impl Fingerprint {

@@ -34,6 +34,9 @@ fn decode(
         decode_loki_push(format, context, body, &mut Admission::new(AdmitOptions::default()).ticket())?;
     let declaration = Declaration::CompleteTimestamps;
     let attempt = Attempt { request: occurrence.id, nonce: 0, declaration, identifies_content: true };
+    if let Some(redactor) = redactor {
+        decoded.evidence.conceal(redactor);
+    }
     decoded.evidence.identify(&mut decoded.rows, attempt);
     let Rows::Logs(rows) = decoded.rows.materialize().unwrap() else { panic!("not logs") };
     Ok((rows, decoded.rejection.map_or(0, |rejection| rejection.rejected)))
@@ -149,6 +152,30 @@ fn redaction_covers_all_fields_and_keeps_different_entries_apart() {
     });
     assert_eq!(rows.each_ref().map(show), ["job=*** service.name=***|1|***|m=***"; 2]);
     assert_eq!(keys(&rows).len(), 2);
+}
+
+#[test]
+fn only_the_ids_of_redacted_entries_depend_on_the_secret_key() {
+    let set = |text: &str| BTreeSet::from([text.to_owned()]);
+    let rules = RedactionRules { drop: set("user"), mask: set(r"pin\d"), ..RedactionRules::default() };
+    let [own, guessed] = [1, 2].map(|key| Redactor::new(&rules, HashKey([key; 16]), "t").unwrap());
+    for (labels, line, metadata, has_secret) in [
+        (json!({"job": "j"}), "plain", json!({"m": "n"}), false),
+        (json!({"job": "j"}), "", json!({}), false),
+        (json!({"job": "j"}), "pin1", json!({}), true),
+        (json!({"job": "j"}), r#"{"user":"ann"}"#, json!({}), true),
+        (json!({"job": "j"}), "plain", json!({"m": "pin1"}), true),
+        (json!({"job": "j"}), "plain", json!({"user": "ann"}), true),
+        (json!({"job": "pin1"}), "plain", json!({}), true),
+        (json!({"job": "j", "user": "ann"}), "plain", json!({}), true),
+    ] {
+        let stream = json!({"stream": labels, "values": [["1", line, metadata]]}).to_string();
+        let keys_by = |redactor| keys(&streams(&stream, redactor).0);
+        assert_eq!(keys_by(Some(&own)), keys_by(Some(&own)), "{stream}");
+        for other in [Some(&guessed), None] {
+            assert_eq!(keys_by(Some(&own)) != keys_by(other), has_secret, "{stream}");
+        }
+    }
 }
 
 #[test]

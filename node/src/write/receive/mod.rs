@@ -34,7 +34,7 @@ use oteld_env::{Clock, Random, Stage, Stages, Tasks};
 use oteld_ingest::admit::{Admission, Ticket};
 use oteld_ingest::decode::{self, DecodeContext, PushFormat, RemoteWriteOptions, WrittenCounts};
 pub use oteld_ingest::identity::CONTENT_VARIANT;
-use oteld_ingest::identity::{Attempt, Declaration, Identity};
+use oteld_ingest::identity::{Attempt, Declaration, Identity, conceal};
 use oteld_ingest::{Occurrence, Rejection};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -372,11 +372,18 @@ impl Export {
             // Snappy is part of the format, and a content encoding is applied on top of it.
             message = body::decompress(Encoding::Snappy, &message, ticket)?.into_owned().into();
         }
-        let digest = xxh3_64(&message);
-        let body_id = match &self.idempotency_key {
+        let mut digest = xxh3_64(&message);
+        let mut body_id = match &self.idempotency_key {
             Some(key) => request_id_of_key(tenant, signal, key),
             None => request_id_of(tenant, signal, &message),
         };
+        let redactor = self.permit.as_ref().and_then(|permit| permit.redactor.as_deref());
+        // A front of the previous release would give a retry the plain hashes.
+        let concealer = redactor.filter(|_| circumstances.supports(Feature::ContentIdentity));
+        if let Some(redactor) = concealer {
+            digest = conceal(redactor, digest.into()) as u64;
+            body_id.0 = conceal(redactor, body_id.0);
+        }
         let occurrence = circumstances.occurrence.unwrap_or_else(|| {
             let mut id = body_id;
             if signal == Signal::Logs && oteld_env::mutant("retry-given-a-new-id") {
@@ -389,11 +396,13 @@ impl Export {
             Some(_) => Occurrence { id: records_id_of(id, digest), ..occurrence },
             None => occurrence,
         };
-        let redactor = self.permit.as_ref().and_then(|permit| permit.redactor.as_deref());
         let keeps_entity_refs = circumstances.supports(Feature::EntityRefs);
         let context =
             DecodeContext { tenant, occurrence: records, series_cache, redactor, keeps_entity_refs };
         let mut decoded = self.decode(context, &message, ticket)?;
+        if let Some(redactor) = concealer {
+            decoded.evidence.conceal(redactor);
+        }
         let attempt = Attempt {
             request: id,
             nonce: circumstances.nonce,

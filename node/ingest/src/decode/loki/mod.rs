@@ -77,6 +77,8 @@ struct PushedStream {
     stream: Arc<Stream>,
     /// The seed of its entries' hashes.
     seed: u64,
+    /// Whether redaction has changed its labels.
+    is_redacted: bool,
 }
 
 /// The state of decoding one request.
@@ -111,20 +113,21 @@ impl Push<'_> {
         let mut resource = Resource::default();
         normalize(&mut labels);
         let has_attribute = labels.iter().any(|(name, _)| name == SERVICE_ATTRIBUTE);
+        let mut is_redacted = false;
         for (name, value) in &labels {
             let key = if name == SERVICE_LABELS[0] && !has_attribute { SERVICE_ATTRIBUTE } else { name };
-            add_attribute(decoder, &mut resource.attributes, key, value)?;
+            is_redacted |= add_attribute(decoder, &mut resource.attributes, key, value)?;
         }
         decoder.ensure_service(&mut resource.attributes)?;
         let id = stream_id(decoder.tenant, &resource, &self.scope);
         let stream = Arc::new(Stream { id, resource: Arc::new(resource), scope: self.scope.clone() });
-        Ok(PushedStream { stream, seed: hash_pairs(hash_text(0, "") ^ id.0 as u64, &labels) })
+        Ok(PushedStream { stream, seed: hash_pairs(hash_text(0, "") ^ id.0 as u64, &labels), is_redacted })
     }
 
     /// Adds the row of an entry, or rejects the entry if it or its stream is malformed.
     fn add(&mut self, stream: Option<&PushedStream>, entry: Option<Entry<'_>>) -> Result<(), DecodeError> {
         let decoder = &mut self.decoder;
-        let (Some(PushedStream { stream, seed }), Some(mut entry)) = (stream, entry) else {
+        let (Some(PushedStream { stream, seed, is_redacted }), Some(mut entry)) = (stream, entry) else {
             decoder.rejects.add(
                 if stream.is_none() { Reason::StreamLabels } else { Reason::EntryShape },
                 1,
@@ -150,10 +153,12 @@ impl Push<'_> {
             record.request = decoder.occurrence.id_with_time();
             decoder.uses_arrival_time = true;
         }
+        let mut has_secret = *is_redacted
+            || decoder.redactor.is_some() && builder.value(record.body) != Scalar::Text(&entry.line);
         normalize(&mut entry.metadata);
         let mut attributes = Attributes::default();
         for (name, value) in &entry.metadata {
-            add_attribute(decoder, &mut attributes, name, value)?;
+            has_secret |= add_attribute(decoder, &mut attributes, name, value)?;
         }
         record.trace_id = take_id(&mut attributes, "trace_id");
         record.span_id = take_id(&mut attributes, "span_id");
@@ -166,7 +171,13 @@ impl Push<'_> {
         let hash = hash_pairs(hash_text(hash, &entry.line), &entry.metadata);
         let times_unix_nano = [entry.time_unix_nano, 0];
         decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
-        self.fingerprints.push(Fingerprint { block: *seed, hash, times_unix_nano, has_uid: false });
+        self.fingerprints.push(Fingerprint {
+            block: *seed,
+            hash,
+            times_unix_nano,
+            has_uid: false,
+            has_secret,
+        });
         builder.push_log(stream, &record);
         Ok(())
     }
@@ -187,15 +198,18 @@ fn hash_pairs(seed: u64, pairs: &Pairs<'_>) -> u64 {
     pairs.iter().fold(seed, |hash, (name, value)| hash_text(hash_text(hash, name), value))
 }
 
-/// Appends an attribute after redaction.
+/// Appends an attribute after redaction. Returns whether that has changed or dropped it.
 fn add_attribute(
     decoder: &mut Decoder<'_>,
     to: &mut Attributes,
     key: &str,
     value: &str,
-) -> Result<(), DecodeError> {
+) -> Result<bool, DecodeError> {
     let attribute = (decoder.string(key)?, AnyValue::String(decoder.string(value)?));
-    decoder.push_attribute(to, attribute)
+    let index = to.0.len();
+    decoder.push_attribute(to, attribute)?;
+    Ok(decoder.redactor.is_some()
+        && !matches!(to.0.get(index), Some((_, AnyValue::String(kept))) if **kept == *value))
 }
 
 /// Removes and returns the id in the attribute `key`, if queries would show the record's field with the same text. The
