@@ -76,15 +76,20 @@ impl MetricReads {
     pub(crate) async fn commit_periodically(self: Arc<Self>, meta: MetaHandle) {
         loop {
             tokio::time::sleep(COMMIT_INTERVAL).await;
-            let reads = self.pending.lock().by_tenant.clone();
-            if reads.is_empty() {
-                continue;
-            }
-            if let Err(error) = meta.propose(Command::RecordMetricReads { reads: reads.clone() }).await {
-                debug!(%error, "cannot record the metrics that were read; retrying");
-            } else if meta.read().await.is_ok() {
-                self.forget(&reads);
-            }
+            self.commit(&meta).await;
+        }
+    }
+
+    /// Commits the new reads. They stay pending if that fails.
+    pub(crate) async fn commit(&self, meta: &MetaHandle) {
+        let reads = self.pending.lock().by_tenant.clone();
+        if reads.is_empty() {
+            return;
+        }
+        if let Err(error) = meta.propose(Command::RecordMetricReads { reads: reads.clone() }).await {
+            debug!(%error, "cannot record the metrics that were read");
+        } else if meta.read().await.is_ok() {
+            self.forget(&reads);
         }
     }
 

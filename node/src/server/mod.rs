@@ -47,6 +47,7 @@ use crate::lease::Lease;
 use crate::metadata_sync::MetadataSync;
 use crate::peers::connections::Peers;
 use crate::peers::failure_detector::FailureDetector;
+use crate::read::metric_reads::MetricReads;
 use crate::readiness::{NotReady, Readiness};
 use crate::storage::join;
 use crate::storage::service::{NodeService, StorageParts};
@@ -54,6 +55,8 @@ use crate::telemetry::metrics::MetricSource;
 
 /// Time allowed for in-flight requests to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for each attempt to commit the last metric reads at shutdown.
+const LAST_READS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Backoff between write probes of a failed disk; doubles after each probe.
 const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -91,6 +94,7 @@ pub struct Node {
     admin: Gatherer,
     store: Option<Store>,
     metrics: NodeMetrics,
+    metric_reads: Option<Arc<MetricReads>>,
     env: Env,
     readiness: watch::Receiver<Readiness>,
     stop: CancellationToken,
@@ -167,6 +171,7 @@ impl Node {
             admin: gatherer.clone(),
             store: store.clone(),
             metrics: metrics.clone(),
+            metric_reads: front.as_ref().and_then(|front| front.read.leaf_client.metric_reads().cloned()),
             env: env.clone(),
             readiness: readiness.clone(),
             stop: stop.clone(),
@@ -319,17 +324,26 @@ impl Node {
 
     /// Stops accepting connections, gives open ones a grace period, and closes the store.
     pub async fn stop(self) {
+        // If all nodes stop together, the meta group may not outlast the open requests.
+        commit_last_reads(self.metric_reads.as_deref(), &self.meta).await;
         self.stop.cancel();
         self.meta.leave();
         let served = futures_util::future::join_all(self.servers);
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, served).await.is_err() {
             warn!("shutting down with connections still open after {} s", SHUTDOWN_TIMEOUT.as_secs());
         }
+        commit_last_reads(self.metric_reads.as_deref(), &self.meta).await;
         self.meta.deregister().await;
         self.meta.close().await;
         if let Some(store) = self.store {
             store.close().await;
         }
+    }
+}
+
+async fn commit_last_reads(reads: Option<&MetricReads>, meta: &MetaHandle) {
+    if let Some(reads) = reads {
+        let _ = tokio::time::timeout(LAST_READS_TIMEOUT, reads.commit(meta)).await;
     }
 }
 

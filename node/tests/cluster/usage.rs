@@ -146,3 +146,29 @@ async fn selector_of_a_pattern_spares_the_other_patterns() {
     counts.sort_unstable();
     assert_eq!(counts, [10, 30, 60]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_front_records_its_last_metric_reads() {
+    let dir = TempDir::new().unwrap();
+    let data = dir.path().join("data");
+    let (mut node, front) = single_node(&data, &[]).await;
+    for name in ["load", "forgotten"] {
+        front.store(&metrics("shop", name, false, [(now() - 2 * DAY_NANOS, 1.0)]), Way::Grpc).await;
+    }
+    // A comparison flushes the store.
+    front.ask("/api/v1/admin/shards/compare", &[]).await.unwrap();
+    front.ask("/prometheus/api/v1/query", &[("query", "load")]).await.unwrap();
+    node.terminate();
+    until("the node has stopped", async || node.ended().ok_or_else(|| "it runs".to_owned().into())).await;
+
+    let (_node, front) = single_node(&data, &[]).await;
+    until("only the other metric is unread", async || {
+        let unread = usage(&front)["tenant"]["unread_metrics"].take();
+        if unread["count"] == 1 && unread["rows"][0]["name"] == "forgotten" {
+            Ok(())
+        } else {
+            Err(unread.to_string().into())
+        }
+    })
+    .await;
+}
