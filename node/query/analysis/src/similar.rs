@@ -1,7 +1,7 @@
 //! Finds the traces whose vectors are nearest to that of a given trace, by exhaustive search.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::{ControlFlow, Range};
 
 use oteld_columnar::model::SpanRow;
@@ -120,7 +120,7 @@ pub fn leaf(
             )?;
         }
         let candidates = ranking.best.into_sorted_vec();
-        found.merge(look_up(context, &candidates)?);
+        found.merge(look_up(context, request, &candidates)?);
         if found.0.len() >= limit || candidates.len() < len_max {
             found.0.truncate(limit);
             return Ok(found);
@@ -129,26 +129,33 @@ pub fn leaf(
     }
 }
 
-/// Reads the overviews of the candidates that still exist.
-fn look_up(context: &LeafContext<'_>, candidates: &[Candidate]) -> Result<SimilarTraces, QueryError> {
-    let scores: BTreeMap<[u8; 16], i64> =
-        candidates.iter().map(|(Reverse(score), id)| (*id, *score)).collect();
+/// Reads the candidates that still exist, and judges them by all their spans. Their vectors may lack those that are far outside
+/// the range.
+fn look_up(
+    context: &LeafContext<'_>,
+    request: &SimilarRequest,
+    candidates: &[Candidate],
+) -> Result<SimilarTraces, QueryError> {
     let budget = context.budget;
     let mut found = Vec::new();
     let mut result = Ok(());
-    if !scores.is_empty() {
+    if !candidates.is_empty() {
         let scope = context.scope(&(0..u64::MAX));
-        let ids = scores.keys().copied().collect();
+        let ids = candidates.iter().map(|(_, id)| *id).collect();
         context.scan.traces_by_id(&scope, budget, &ids, &BARE_SPANS, &mut |rows| {
             // The temporary budget releases the memory of each trace.
             let temporary = budget.unspent();
             let mut operations = Operations::new(&temporary);
             result = Trace::of_rows(&rows, &mut operations, &temporary).and_then(|trace| {
+                let similarity = request.vector.similarity(&TraceVector::of(&trace));
+                if similarity < request.threshold || !request.time_unix_nano.contains(&trace.start()) {
+                    return Ok(());
+                }
                 let overview = trace.overview(&operations);
                 budget.reserve(
                     2 * size_of::<TraceOverview>() + overview.root.service.len() + overview.root.name.len(),
                 )?;
-                found.push((scores[&trace.id] as f64 / RESOLUTION, overview));
+                found.push(((similarity * RESOLUTION) as i64 as f64 / RESOLUTION, overview));
                 Ok(())
             });
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -194,6 +194,41 @@ fn traces_with_the_same_bottleneck_are_most_similar() {
     assert!(found[0].0 > 0.95 && found[1].0 < 0.8, "{found:?}");
 }
 
+#[test]
+fn similarity_covers_the_spans_far_outside_the_range() {
+    let queued = |id| trace(id, &[(0, "web GET", 0, 5), (1, "mail send", 7_200_000, 500)]);
+    let direct = |id| trace(id, &[(0, "web GET", 0, 5)]);
+    let stored = in_memory([queued(2), direct(3)].map(Rows::Traces));
+    let found = find_similar_uncached(&stored, &similar_to(&direct(1), 0.99, 9)).0;
+    assert_eq!(Vec::from_iter(found.iter().map(|(_, trace)| trace.trace_id[15])), [3]);
+    let found = find_similar_uncached(&stored, &similar_to(&queued(1), -1.0, 9)).0;
+    assert!(found[0].0 > 0.95 && found[0].1.trace_id[15] == 2, "{found:?}");
+}
+
+#[tokio::test]
+async fn cached_vector_keeps_its_later_spans_when_earlier_ones_arrive() {
+    let spans = [(0, "web GET", 0, 5), (1, "db query", 1, 3), (1, "mail send", 600_000, 500)];
+    let rows = trace(2, &spans);
+    let first = Rows::Traces(vec![rows[0].clone(), rows[2].clone()]);
+    let stored = TestStore::new(&Random::from_seed(1), [(Shard(0), first)]).await;
+    stored.store.flush().await.unwrap();
+    let cache = VectorCache::default();
+    let request = similar_to(&trace(1, &spans), 0.98, 9);
+    let search = || find_similar(&stored.store.pin(), &cache, &ScanBudget::unlimited(), &request).0;
+    search();
+    let late = Rows::Traces(vec![rows[1].clone()]);
+    let part = PartRows {
+        request: RequestId(100),
+        digest: 1,
+        tenant: Tenant::default(),
+        shard: Shard(0),
+        epoch: 0,
+        rows: late,
+    };
+    stored.store.append(&Batch::encode(Signal::Traces, vec![part]), &[0]).await.unwrap();
+    assert_eq!(search().len(), 1);
+}
+
 #[tokio::test]
 async fn cached_vectors_follow_late_spans_flushes_and_deletions() {
     let random = Random::from_seed(38);

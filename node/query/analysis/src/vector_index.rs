@@ -24,6 +24,8 @@ const ENTRY_BYTES: usize = size_of::<Entry>() + 48;
 #[derive(Debug)]
 pub(super) struct Entry {
     pub start_unix_nano: u64,
+    /// The start of the last span.
+    last_unix_nano: u64,
     spans: usize,
     pub vector: TraceVector,
 }
@@ -124,8 +126,7 @@ impl VectorIndex {
             ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
         };
 
-        // First pass: find the traces with new spans, and a time range that includes their known earlier
-        // spans.
+        // First pass: find the traces with new spans, and a time range that includes their known spans.
         let mut changed = HashSet::default();
         let mut memory = budget.reservation();
         let mut first = u64::MAX;
@@ -136,7 +137,9 @@ impl VectorIndex {
             ids.dedup();
             for id in ids.into_iter().filter(|id| changed.insert(*id)) {
                 match self.entries.get(&id) {
-                    Some(known) => first = first.min(known.start_unix_nano),
+                    Some(known) => {
+                        (first, last) = (first.min(known.start_unix_nano), last.max(known.last_unix_nano))
+                    }
                     None => added += 1,
                 }
             }
@@ -164,8 +167,12 @@ impl VectorIndex {
                 if changed.contains(&trace.id)
                     && self.entries.get(&trace.id).is_none_or(|known| known.spans <= spans)
                 {
-                    let entry =
-                        Entry { start_unix_nano: trace.start(), spans, vector: TraceVector::of(trace) };
+                    let entry = Entry {
+                        start_unix_nano: trace.start(),
+                        last_unix_nano: trace.spans[spans - 1].start,
+                        spans,
+                        vector: TraceVector::of(trace),
+                    };
                     self.entries.insert(trace.id, entry);
                 }
                 Ok(())
