@@ -97,6 +97,18 @@ async fn traces_stay_whole_across_a_change_of_the_shard_count() {
         assert_eq!(traces.len(), expected, "{query}");
         assert!(traces.iter().all(|trace| trace["rootServiceName"] == "shop"), "{query}: {traces:?}");
     }
+    // These traces have two roots, far from the change.
+    for trace in 1000..1008 {
+        for (service, id, start) in [("early", 1, change - 5 * HOUR), ("late", 2, change + 4 * HOUR)] {
+            front.store(&spans(service, trace, [(id, start)]), Way::HttpProtobuf).await;
+        }
+    }
+    for (service, middle) in [("early", change - 5 * HOUR), ("late", change + 4 * HOUR)] {
+        let query = format!(r#"{{ resource.service.name = "{service}" }}"#);
+        let traces = Surroundings { front, change: middle }.search(&query).await;
+        let whole = traces.iter().filter(|trace| trace["durationMs"].as_u64() >= Some(9 * 3_600_000));
+        assert_eq!(whole.count(), 8, "{traces:?}");
+    }
     let query = r#"{ trace:rootService = "shop" } | count_over_time()"#;
     let body = around.ask("/tempo/api/metrics/query", &[("q", query)]).await;
     assert_eq!(body["series"][0]["value"].as_f64(), Some(3.0 * TRACES as f64), "{body}");

@@ -176,8 +176,7 @@ pub fn leaf(context: &LeafContext<'_>, request: &SearchRequest) -> Result<Search
     };
     let duration_nanos = request.trace_duration_nanos.0..=request.trace_duration_nanos.1;
     let is_speculative = request.needs_whole_traces();
-    let time = request.time_unix_nano.clone();
-    let range = if is_speculative { TraceRange::new(time) } else { TraceRange::of_single_spans(time) };
+    let range = TraceRange::new(request.time_unix_nano.clone());
     let mut reader = TraceReader::new(context, range, filter, filter.projection.clone());
     reader.duration_nanos = duration_nanos;
 

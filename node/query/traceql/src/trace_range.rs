@@ -24,25 +24,16 @@ pub(super) struct TraceRange {
     pub(super) queried: Range<u64>,
     /// The range in which their other spans are read.
     pub(super) with_margin: Range<u64>,
-    /// The range in which each candidate is looked up.
-    pub(super) searched: Range<u64>,
 }
 
 impl TraceRange {
     pub(super) fn new(queried: Range<u64>) -> Self {
-        TraceRange { with_margin: widen(&queried, MARGIN_NANOS), queried, searched: ALL_TIME }
+        TraceRange { with_margin: widen(&queried, MARGIN_NANOS), queried }
     }
 
-    /// Returns the range of a search that single spans decide. It looks before the margin only for missing parents, so that its
-    /// cost does not grow with the retention.
-    pub(super) fn of_single_spans(queried: Range<u64>) -> Self {
-        let range = TraceRange::new(queried);
-        TraceRange { searched: range.with_margin.start..ALL_TIME.end, ..range }
-    }
-
-    /// Returns the searched times before and after the margin.
+    /// Returns the times before and after the margin.
     pub(super) fn beyond_margin(&self) -> [Range<u64>; 2] {
-        [self.searched.start..self.with_margin.start, self.with_margin.end..self.searched.end]
+        [ALL_TIME.start..self.with_margin.start, self.with_margin.end..ALL_TIME.end]
     }
 
     fn times(&self) -> Times {

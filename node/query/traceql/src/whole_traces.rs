@@ -139,9 +139,8 @@ impl<'a> TraceReader<'a> {
         ids: &BTreeSet<[u8; 16]>,
         visit: TraceVisitor<'_>,
     ) -> Result<(), QueryError> {
-        let time = self.range.searched.clone();
         let projection = self.projection.clone();
-        by_id(self.context, &time, ids, &projection, &mut |spans| self.accept(&spans, false, visit))?;
+        by_id(self.context, &ALL_TIME, ids, &projection, &mut |spans| self.accept(&spans, false, visit))?;
         self.refetch(visit)
     }
 

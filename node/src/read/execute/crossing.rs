@@ -10,13 +10,13 @@ use std::sync::Arc;
 use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Rows, Shard, SpanRow, Tenant};
 use oteld_columnar::scan::RowSet;
-use oteld_query::crossing::{ID_BYTES, OrphansRequest, TRACE_NANOS_MAX};
-use oteld_query::traceql::{LOOKUP_TRACES_MAX, TracesRequest, by_id};
+use oteld_query::crossing::{ID_BYTES, OrphansRequest};
+use oteld_query::traceql::{LOOKUP_TRACES_MAX, SearchReply, TracesRequest, by_id};
 use oteld_query::{LeafContext, LeafReply, LeafRequest, QueryError, QueryErrorKind, Request, leaf};
 use tokio::time::Instant;
 
 use super::merge;
-use super::traceql::Traces;
+use super::traceql::{self, Traces};
 use crate::read::leaf_client::{LeafOptions, LeafResponses, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
@@ -42,11 +42,34 @@ pub(super) async fn query(
 
 /// Returns a request for each change of the layout that is near a time range, newest first.
 pub(crate) fn listings(state: &ReadState, time_unix_nano: &Range<u64>) -> Vec<OrphansRequest> {
+    changes(state).filter_map(|change| OrphansRequest::near(change, time_unix_nano)).collect()
+}
+
+/// Yields the time of each change of the layout in Unix nanoseconds, newest first.
+fn changes(state: &ReadState) -> impl Iterator<Item = u64> {
     let start_of = |time| Some(state.leaf_client.layout_start_unix_nano(time)).filter(|start| *start > 0);
-    let newest = start_of(time_unix_nano.end.saturating_add(TRACE_NANOS_MAX));
-    let changes = successors(newest, |change| start_of(change - 1));
-    let changes = changes.filter(|_| state.leaf_client.supports(Feature::CrossingTraces));
-    changes.filter_map(|change| OrphansRequest::near(change, time_unix_nano)).collect()
+    let newest = start_of(u64::MAX).filter(|_| state.leaf_client.supports(Feature::CrossingTraces));
+    successors(newest, move |change| start_of(change - 1))
+}
+
+/// Returns whether a trace that a search has found has spans on both sides of a change, however far apart.
+pub(super) async fn has_crossing_trace(
+    state: &ReadState,
+    tenant: &TenantView,
+    found: &mut QueryOutcome<SearchReply>,
+) -> Result<bool, QueryError> {
+    for change in Vec::from_iter(changes(state)) {
+        for side in [0..change, change..u64::MAX] {
+            let others = found.value.traces.iter().filter(|trace| !side.contains(&trace.start_unix_nano));
+            let trace_ids = BTreeSet::from_iter(others.map(|trace| trace.trace_id));
+            let parts = traceql::by_id(state, tenant, trace_ids, side.clone()).await?;
+            if found.absorb(parts).values().flatten().any(|row| side.contains(&row.span.start_time_unix_nano))
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// A part of the work of [`CrossingTraces`].

@@ -15,7 +15,7 @@ use super::{merge, run, semi_join};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
-/// How long before a search's range, or before a candidate, the other spans of a trace are sought.
+/// How long before a search's range the span of a rare filter is sought.
 const MARGIN_NANOS: u64 = TRACE_NANOS_MAX;
 /// The number of traces that are fetched at once.
 const BATCH_TRACES: usize = 100;
@@ -59,7 +59,6 @@ struct Candidate {
     trace_id: [u8; 16],
     /// The trace does not rank before this time.
     latest_unix_nano: u64,
-    time_unix_nano: Range<u64>,
 }
 
 impl Search<'_> {
@@ -130,11 +129,7 @@ impl Search<'_> {
             SearchRequest { query, time_unix_nano, trace_duration_nanos, limit, spans_per_trace: 0 };
         let replies = run(self.state, self.tenant, request, LeafOptions::default()).await?;
         let candidate =
-            |TraceSummary { trace_id, latest_unix_nano, start_unix_nano, duration_nanos, .. }| Candidate {
-                trace_id,
-                latest_unix_nano,
-                time_unix_nano: start_unix_nano..start_unix_nano.saturating_add(duration_nanos),
-            };
+            |TraceSummary { trace_id, latest_unix_nano, .. }| Candidate { trace_id, latest_unix_nano };
         let newest = move |replies| search::merge(replies, limit).traces.into_iter().map(candidate).collect();
         let candidates = merge(self.state, move || replies.map(newest)).await;
         Ok(self.found.absorb(candidates))
@@ -160,12 +155,11 @@ impl Search<'_> {
     }
 
     async fn evaluate(&self, batch: &[&Candidate]) -> Result<QueryOutcome<SearchReply>, QueryError> {
-        let times = batch.iter().map(|candidate| candidate.time_unix_nano.clone());
-        let Some(time) = times.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)) else {
+        if batch.is_empty() {
             return Ok(QueryOutcome::default());
-        };
+        }
         let trace_ids = batch.iter().map(|candidate| candidate.trace_id).collect();
-        let lookup = TracesRequest { trace_ids, time_unix_nano: with_margin(&time) };
+        let lookup = TracesRequest { trace_ids, time_unix_nano: 0..u64::MAX };
         let fetched = run(self.state, self.tenant, lookup, LeafOptions::default()).await?;
         let request = self.request.clone();
         let limits = self.state.limits.clone();

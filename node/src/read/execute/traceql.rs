@@ -7,13 +7,12 @@ use std::sync::Arc;
 use oteld_columnar::model::SpanRow;
 use oteld_columnar::scan::ScanBudget;
 use oteld_query::QueryError;
-use oteld_query::crossing::with_whole_traces;
 use oteld_query::result_cache::Evaluation;
 use oteld_query::timeline::RangeQuery;
 use oteld_query::traceql::ast::SampleHint;
 use oteld_query::traceql::{
     MetricsExecution, MetricsResult, MetricsRound, NamesReply, NamesRequest, NextSample, SearchReply,
-    SearchRequest, ShardSample, TraceSummary, TracesRequest, by_id, names, search,
+    SearchRequest, ShardSample, TracesRequest, by_id, names, search,
 };
 use tokio::time::Instant;
 
@@ -37,17 +36,17 @@ pub(crate) async fn search(
     }
     let limit = request.limit;
     let found = run(state, tenant, request.clone(), LeafOptions::default()).await?;
-    let found = merge(state, move || found.map(|replies| search::merge(replies, limit))).await;
+    let mut found = merge(state, move || found.map(|replies| search::merge(replies, limit))).await;
 
     // Single spans find the right traces, but the summary of one that crosses a change of the layout may lack a part.
-    let may_cross = |trace: &TraceSummary| {
-        let time = trace.start_unix_nano..trace.start_unix_nano.saturating_add(trace.duration_nanos);
-        !crossing::listings(state, &with_whole_traces(&time)).is_empty()
-    };
-    if !request.needs_whole_traces() && found.value.traces.iter().any(may_cross) {
+    if !request.needs_whole_traces()
+        && Box::pin(crossing::has_crossing_trace(state, tenant, &mut found)).await?
+    {
         drop(found);
         return Box::pin(scattered::search(state, tenant, request)).await;
     }
+    found.incomplete.sort();
+    found.incomplete.dedup();
     Ok(found)
 }
 

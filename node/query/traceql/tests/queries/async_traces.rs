@@ -302,7 +302,7 @@ async fn a_missing_parent_is_found_at_any_distance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whole_trace_queries_see_earlier_parts_with_their_own_root() {
+async fn queries_see_earlier_parts_with_their_own_root() {
     for seed in 0..3 {
         let random = &Random::from_seed(seed);
         let streams = Vec::from_iter((0..6).map(|_| stream(random, &["k"])));
@@ -316,7 +316,7 @@ async fn whole_trace_queries_see_earlier_parts_with_their_own_root() {
             store.store.flush().await.unwrap();
         }
         let model = Model { store, traces: &traces };
-        for case in &CASES[1..] {
+        for case in CASES {
             let first = random_time(random);
             let time = &(first..first + 3 * HOUR);
             model.check_search(case, time, pick(random, &[5, 200]));
@@ -364,19 +364,8 @@ async fn other_traces_outside_the_range_are_not_read() {
     store.store.flush().await.unwrap();
     assert_eq!(work(store, reads), alone);
 
-    // A search for single spans does not even test the earlier segments.
-    let tested_segments = || {
-        let budget = ScanBudget::unlimited();
-        let request = search_request(r#"{ name = "a" }"#, &(START + 1..START + 2 * HOUR), 20);
-        let _: Vec<_> = store.on_leaves(&budget, |context| search::leaf(context, &request).unwrap());
-        budget.profile().count(Counter::Segments)
-    };
-    let segments = tested_segments();
-    fill_window(store, random, START - 4 * HOUR).await;
-    store.store.flush().await.unwrap();
-    assert_eq!(tested_segments(), segments);
-
     // The filters of the other segments rule out the traces of the range.
+    fill_window(store, random, START - 4 * HOUR).await;
     for window in 2..8 {
         fill_window(store, random, START + window * 2 * HOUR).await;
     }
