@@ -100,8 +100,23 @@ impl Extent {
 /// Returns the lane of each extent, counting from 0. An extent continues the lane that its first writer ends, or else the
 /// lane that ended last before it started. The result does not depend on the order of `extents`.
 pub(crate) fn assign_lanes(extents: &[Extent]) -> Vec<usize> {
+    assign_lanes_in_turn(extents, |_| None)
+}
+
+/// Same as [`assign_lanes`] for single writers. One whose first point is long after its start chooses only a margin before that
+/// point. Otherwise it would take the lane of a writer whose queries cannot see it.
+pub(crate) fn lanes_of_writers(writers: &[Writer]) -> Vec<usize> {
+    let first_end_ms = writers.iter().map(|writer| writer.last_ms).min();
+    // Until a lane has ended there is no choice, and the start times number the lanes alike in every range.
+    let turn_ms =
+        |index: usize| Some(writers[index].first_ms - MARGIN_MS).filter(|ms| Some(*ms) > first_end_ms);
+    assign_lanes_in_turn(&Vec::from_iter(writers.chunks(1).map(Extent::of)), turn_ms)
+}
+
+/// Each extent chooses its lane at its start, or at the Unix millisecond that `turn_ms` has for its index if that is later.
+fn assign_lanes_in_turn(extents: &[Extent], turn_ms: impl Fn(usize) -> Option<i64>) -> Vec<usize> {
     let mut order = Vec::from_iter((0..extents.len()).filter(|index| !extents[*index].is_unknown()));
-    order.sort_by_key(|index| (extents[*index].start_ms(), extents[*index]));
+    order.sort_by_key(|index| (extents[*index].start_ms().max(turn_ms(*index)), extents[*index]));
     let mut lanes = vec![0; extents.len()];
     // The end of each lane, and the lanes by the start time of their last writer.
     let mut ends = BTreeSet::<(i64, usize)>::new();
@@ -267,7 +282,7 @@ impl Writers {
         found: &SeriesSamples<'_>,
         range: &Range<u64>,
     ) -> Vec<(Vec<usize>, Vec<Writer>)> {
-        let lane_of_writer = assign_lanes(&Vec::from_iter(self.writers.chunks(1).map(Extent::of)));
+        let lane_of_writer = lanes_of_writers(&self.writers);
         let mut lanes =
             vec![(Vec::new(), Vec::new()); lane_of_writer.iter().max().map_or(0, |last| last + 1)];
         let mut is_listed = vec![false; self.writers.len()];

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::super::model::instants::millis;
-use super::super::model::writers::{Extent, Writer, assign_lanes};
+use super::super::model::writers::{Extent, Writer, lanes_of_writers};
 use super::super::samples::Part;
 use super::super::{LeafSeries, STALE, Windows};
 use super::block::Lane;
@@ -51,7 +51,7 @@ impl Concatenation {
             by_start.entry(writer.start_unix_nano).or_insert(writer).last_ms = writer.last_ms;
         }
         let writers = Vec::from_iter(by_start.into_values());
-        let lane_of_writer = assign_lanes(&Vec::from_iter(writers.chunks(1).map(Extent::of)));
+        let lane_of_writer = lanes_of_writers(&writers);
         let mut lanes = vec![Vec::<Writer>::new(); lane_of_writer.iter().max().map_or(1, |last| last + 1)];
         let place = |(writer, lane): (Writer, usize)| {
             let place = Place { lane, first_ms: writer.first_ms, previous: lanes[lane].last().copied() };

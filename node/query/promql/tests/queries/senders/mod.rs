@@ -248,6 +248,12 @@ fn a_restart_behind_gateways_continues_the_series() {
     check_steps(5_653_168_842_076_136_587).unwrap();
 }
 
+/// A replica starts before another one, but has its first errors more than a margin after those of the other.
+#[test]
+fn later_first_errors_take_no_lane_from_earlier_ones() {
+    check_steps(5_903_810_855_235_271_225).unwrap();
+}
+
 /// The seed is fixed unless `PROPTEST_RNG_SEED` is set, as `.ci/run` does with a new one for every commit.
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
