@@ -23,7 +23,7 @@ use crate::wal::file;
 const UNFLUSHED_WAL_FILES_MAX: u64 = 32;
 
 /// A memtable whose points are read often may get this many times older. Rules read at least the last 12.5 minutes.
-const POPULAR_AGE_FACTOR: u128 = 6;
+const POPULAR_AGE_FACTOR: u128 = 12;
 
 fn has_many_wal_files(state: &State) -> bool {
     state.wal_end.seq.saturating_sub(state.wal_floor) > UNFLUSHED_WAL_FILES_MAX

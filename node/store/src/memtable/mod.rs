@@ -146,6 +146,8 @@ struct BucketParts {
     write_times: Vec<u64>,
     /// When the last part was added.
     modified_unix_nano: u64,
+    /// The sum of [`MemPart::byte_count`] in each shard.
+    shard_bytes: BTreeMap<Shard, u64>,
 }
 
 /// A copy of a request part's tenant, shard and time range. Scans filter on this copy to avoid touching
@@ -162,7 +164,9 @@ struct Key {
 
 impl Bucket {
     fn push(&self, part: MemPart, now_unix_nano: u64) {
-        let BucketParts { parts, tenants, times, write_times, modified_unix_nano } = &mut *self.parts.write();
+        let BucketParts { parts, tenants, times, write_times, modified_unix_nano, shard_bytes } =
+            &mut *self.parts.write();
+        *shard_bytes.entry(part.header().shard).or_default() += part.byte_count();
         *modified_unix_nano = now_unix_nano.max(*modified_unix_nano);
         let PartHeader { request, digest, tenant, shard, min_time_unix_nano, max_time_unix_nano, .. } =
             part.header();
@@ -208,6 +212,11 @@ impl Bucket {
     pub(crate) fn tenants(&self) -> Vec<(Tenant, u64)> {
         let BucketParts { tenants, write_times, .. } = &*self.parts.read();
         tenants.iter().map(|(tenant, index)| (tenant.clone(), write_times[*index as usize])).collect()
+    }
+
+    /// Returns the estimated size of each shard's parts in bytes, including those that a snapshot lacks.
+    pub(crate) fn shard_bytes(&self) -> BTreeMap<Shard, u64> {
+        self.parts.read().shard_bytes.clone()
     }
 
     /// Returns a hash that identifies the first `len` request parts, and a time after which none of them was added.

@@ -245,7 +245,7 @@ async fn a_frequently_read_memtable_is_flushed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frequently_read_points_stay_in_memory_for_half_an_hour() {
+async fn frequently_read_points_stay_in_memory_for_an_hour() {
     for (checks, expected) in [(1, [0, 1, 1]), (200, [0, 0, 1])] {
         let mut world = World::new(16);
         world.options.background = true;
@@ -255,7 +255,7 @@ async fn frequently_read_points_stay_in_memory_for_half_an_hour() {
         world.append(&store, &request).await;
         (0..checks).for_each(|_| world.check(&store.pin()));
         let mut flushes = Vec::new();
-        for minutes in [4, 29, 31] {
+        for minutes in [4, 58, 61] {
             env.clock.set_offset_nanos(minutes * 60_000_000_000);
             tokio::time::sleep(Duration::from_secs(60)).await;
             flushes.push(store.status().flushes);

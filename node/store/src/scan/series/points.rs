@@ -200,7 +200,7 @@ impl MetricSource<'_> {
         pages.filter(|page| sources.times().may_have(page.time_unix_nano.clone(), u64::MAX)).collect()
     }
 
-    /// Records how many pages are in scope, and how many of them have no selected series.
+    /// Records how many pages the shards have, and how many of them have no selected points.
     fn count_pages(&self, sources: &Sources<'_>, selected: &[ShardEntries]) {
         let MetricSource::Segment(segment) = self else { return };
         let in_time = |pages: Range<usize>| {
@@ -209,17 +209,16 @@ impl MetricSource<'_> {
                 as u64
         };
         let groups = segment.groups_of(&sources.scope.tenant, sources.shards(segment.open));
-        let total: u64 = if sources.has_whole(segment.open) {
-            groups.map(|group| group.pages.len() as u64).sum()
-        } else {
-            groups.map(|group| in_time(group.pages.clone())).sum()
-        };
+        let total: u64 = groups.map(|group| group.pages.len() as u64).sum();
         let mut with_selected = 0;
         let mut next_page = 0;
         for mut entries in selected.iter().map(|(_, entries)| &entries[..]) {
             while let Some(pages) = entries.first().map(|entry| segment.pages_of_entry(*entry)) {
                 with_selected += in_time(pages.start.max(next_page).min(pages.end)..pages.end);
                 next_page = pages.end;
+                if entries.len() == 1 {
+                    break;
+                }
                 // Only the last entry of a page can continue in the next one.
                 let last = pages.last().map_or(0, |page| segment.page_entries(page).end.saturating_sub(1));
                 entries = &entries[entries.partition_point(|entry| (*entry as usize) < last).max(1)..];

@@ -131,6 +131,9 @@ impl MetricSource<'_> {
         sources: &Sources<'_>,
         candidates: Option<&RoaringBitmap>,
     ) -> Vec<ShardEntries> {
+        if candidates.is_some_and(RoaringBitmap::is_empty) {
+            return Vec::new();
+        }
         let mut selected: BTreeMap<Shard, Vec<u32>> = BTreeMap::new();
         match self {
             MetricSource::Head(head, _) => {

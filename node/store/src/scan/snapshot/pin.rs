@@ -107,10 +107,8 @@ impl Pin {
     /// Returns the approximate data size of each shard in bytes, excluding dropped shards.
     pub fn shard_bytes(&self) -> BTreeMap<Shard, u64> {
         let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
-        for pinned in &self.buckets {
-            pinned.bucket.each(pinned.len, |part| {
-                *bytes.entry(part.header().shard).or_default() += part.byte_count();
-            });
+        for (shard, of_shard) in self.buckets.iter().flat_map(|pinned| pinned.bucket.shard_bytes()) {
+            *bytes.entry(shard).or_default() += of_shard;
         }
         self.add_shard_bytes(&mut bytes, |_| true);
         bytes
