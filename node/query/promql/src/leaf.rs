@@ -26,7 +26,7 @@ use super::model::{Lane, each_lane, with_margin};
 use super::promotion::Promotion;
 use super::rollup::{self, Access, Histories, History, RollupSpan};
 use super::samples::{PART_LABELS, Parts};
-use super::series_labels::{LabelReader, SeriesLabels, StoredLabels, stream_of};
+use super::series_labels::{LabelReader, ResourceCache, SeriesLabels, StoredLabels, stream_of};
 use super::streaming::{LabelHasher, PartialAggregate, StreamingAggregation};
 use super::translate::{TARGET_INFO, source_labels};
 use super::{
@@ -39,22 +39,40 @@ use super::{
 /// # Errors
 /// [`QueryErrorKind::Limit`] if the series or sample limit is exceeded, and any scan error.
 pub fn leaf(context: &LeafContext<'_>, request: &SamplesRequest) -> Result<SamplesReply, QueryError> {
-    reply(context, request, &Promotion::new(&context.limits.promoted_attributes))
+    for selector in request.0.iter().filter(|selector| selector.inquiry.is_none()) {
+        context.budget.profile().describe(|| describe::samples(selector));
+    }
+    reply(context, request, &mut SharedLabels::new(context))
 }
 
-/// Same as [`leaf`] for each request.
+/// Same as [`leaf`] for each request, but describes no plan.
 pub fn batch(
     context: &LeafContext<'_>,
     SamplesBatch(requests): &SamplesBatch,
 ) -> Result<Vec<SamplesReply>, QueryError> {
-    let promotion = Promotion::new(&context.limits.promoted_attributes);
-    requests.iter().map(|request| reply(context, request, &promotion)).collect()
+    let mut shared = SharedLabels::new(context);
+    requests.iter().map(|request| reply(context, request, &mut shared)).collect()
+}
+
+/// How resources become labels. Most selectors of a request read the same resources.
+struct SharedLabels {
+    promotion: Promotion,
+    resources: ResourceCache,
+}
+
+impl SharedLabels {
+    fn new(context: &LeafContext<'_>) -> Self {
+        SharedLabels {
+            promotion: Promotion::new(&context.limits.promoted_attributes),
+            resources: ResourceCache::default(),
+        }
+    }
 }
 
 fn reply(
     context: &LeafContext<'_>,
     SamplesRequest(selectors): &SamplesRequest,
-    promotion: &Promotion,
+    shared: &mut SharedLabels,
 ) -> Result<SamplesReply, QueryError> {
     let mut state = ReplyState::default();
     let mut selected = Vec::new();
@@ -65,8 +83,7 @@ fn reply(
             evidence = inquiry.answer(context, selector.horizon_ms.map_or(u64::MAX, nanos_after))?;
             continue;
         }
-        context.budget.profile().describe(|| describe::samples(selector));
-        let (series, aggregate) = select(context, selector, promotion, &mut state)?;
+        let (series, aggregate) = select(context, selector, shared, &mut state)?;
         selected.push(series);
         aggregates.extend(aggregate);
     }
@@ -408,7 +425,7 @@ impl SeriesCollector<'_> {
 fn select(
     context: &LeafContext<'_>,
     selector: &Selector,
-    promotion: &Promotion,
+    SharedLabels { promotion, resources }: &mut SharedLabels,
     ReplyState { used, sources, ended, censuses, newcomers, warnings }: &mut ReplyState,
 ) -> Result<(Vec<LeafSeries>, Option<PartialAggregate>), QueryError> {
     selector.aggregation.iter().try_for_each(|pushed| pushed.check(context.limits))?;
@@ -417,9 +434,11 @@ fn select(
     let series_max = if selector.aggregation.is_some() { usize::MAX } else { context.limits.series_max };
     let budget = context.budget.with_series_max(series_max);
     let hasher = LabelHasher::of(selector);
+    let mut labels = LabelReader::new(&matchers, promotion);
+    labels.resources = std::mem::take(resources);
     let matcher = RefCell::new(SeriesMatcher {
         families: Families::new(&matchers),
-        labels: LabelReader::new(&matchers, promotion),
+        labels,
         matchers: &matchers,
         matched_distributions: false,
         matched_deltas: false,
@@ -445,6 +464,7 @@ fn select(
     if matcher.borrow().matched_distributions {
         select_kind(&budget, &matcher, true, &mut selected)?;
     }
+    *resources = matcher.into_inner().labels.resources;
     let SeriesCollector { used, mut series, aggregation, census, .. } = selected;
     censuses.push(census);
     if matchers.matches_name(TARGET_INFO)

@@ -260,13 +260,16 @@ impl LabelView for SeriesLabels<'_> {
     }
 }
 
+/// The labels of each resource, by address. Holding the `Arc` prevents address reuse.
+pub(crate) type ResourceCache = HashMap<usize, (Arc<Resource>, ResourceLabels)>;
+
 /// Reads and matches series labels. Caches per resource and per set of attribute keys, since many series
 /// share both.
 pub(crate) struct LabelReader<'m> {
     matchers: &'m Matchers,
     promotion: &'m Promotion,
-    /// The labels of each resource, by address. Holding the `Arc` prevents address reuse.
-    resources: HashMap<usize, (Arc<Resource>, ResourceLabels)>,
+    /// A later reader with the same promotion can take it over.
+    pub(crate) resources: ResourceCache,
     shapes: Vec<Shape>,
     /// Maps the hash of a series' attribute keys to indexes into `shapes`.
     by_keys: HashMap<u64, Vec<usize>>,

@@ -103,11 +103,15 @@ pub fn family_name(metric: &Metric) -> Option<String> {
     }
 }
 
-/// Returns false if a metric cannot have a series name, without translating its name. [`family_name`] keeps every word.
+/// Returns false if a metric cannot have a series name, without translating its name. [`family_name`] keeps the order of the
+/// words, except for two that it moves, and only appends others.
 pub(super) fn may_translate_to(metric_name: &str, series_name: &str) -> bool {
-    metric_name
-        .rsplit(|character: char| !character.is_ascii_alphanumeric())
-        .all(|word| series_name.contains(word))
+    fn words(name: &str) -> impl Iterator<Item = &[u8]> {
+        let words = name.as_bytes().split(|byte| !byte.is_ascii_alphanumeric());
+        words.filter(|word| !matches!(*word, b"" | b"total" | b"ratio"))
+    }
+    let mut of_series = words(series_name);
+    words(metric_name).all(|word| of_series.next() == Some(word))
 }
 
 /// Returns whether this is an untyped metric that already has a Prometheus name: one received by remote
