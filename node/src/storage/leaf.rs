@@ -10,7 +10,8 @@ use oteld_columnar::model::{Shard, Tenant, Window};
 use oteld_columnar::scan::ScanBudget;
 use oteld_env::{Cancellation, Env, Priority, Stage};
 use oteld_query::{
-    LabeledScan, LeafCaches, LeafContext, Limits, Partitioning, QueryError, QueryErrorKind, Restriction,
+    LabeledScan, LeafCaches, LeafContext, LeafReply, Limits, Partitioning, QueryError, QueryErrorKind,
+    Restriction,
 };
 use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{LeafRequest, Refusal};
@@ -58,10 +59,25 @@ const PARTITION_SHARDS_MIN: usize = 4;
 /// the segments found missing so far.
 const LOST_TRIES: usize = 8;
 
-/// The serialized results of a leaf (storage node) query, with scan statistics.
+/// Where the front of a request runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Caller {
+    Remote,
+    /// In this process.
+    Local,
+}
+
+/// The reply of one partition of a scan.
+pub enum Reply {
+    /// A [`LeafReply`] in MessagePack.
+    Serialized(Bytes),
+    /// Samples for a local caller. Their labels take longer to serialize than to select.
+    Samples(Box<LeafReply>),
+}
+
+/// The results of a leaf (storage node) query, with scan statistics.
 pub struct LeafResult {
-    /// MessagePack-encoded `oteld_query::LeafReply` values, one per partition of the scan.
-    pub replies: Vec<Bytes>,
+    pub replies: Vec<Reply>,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
     /// The CPU time of all partitions.
@@ -94,6 +110,7 @@ impl Leaf {
     pub async fn execute(
         &self,
         request: LeafRequest,
+        caller: Caller,
         progress: &LeafProgress,
     ) -> Result<LeafResult, Refusal> {
         progress.enter("read_barrier");
@@ -193,7 +210,7 @@ impl Leaf {
                         answer(&pin, &budget)
                     };
                     // The first failure cancels the other scans.
-                    answered.and_then(|reply| serialize(&reply)).inspect_err(|_| on_failure.cancel())
+                    answered.and_then(|reply| Reply::new(reply, caller)).inspect_err(|_| on_failure.cancel())
                 })
             })
         });
@@ -285,10 +302,15 @@ fn execute_on_readable_data<T>(
     if is_unread(&answered) { answer(&pin.without_objects(), &budget.unspent()) } else { answered }
 }
 
-fn serialize(reply: &oteld_query::LeafReply) -> Result<Bytes, QueryError> {
-    reply.encode().map(Bytes::from).map_err(|error| {
-        QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the query result: {error}"))
-    })
+impl Reply {
+    fn new(reply: LeafReply, caller: Caller) -> Result<Self, QueryError> {
+        if caller == Caller::Local && matches!(reply, LeafReply::Samples(_) | LeafReply::SamplesBatch(_)) {
+            return Ok(Reply::Samples(Box::new(reply)));
+        }
+        reply.encode().map(|bytes| Reply::Serialized(bytes.into())).map_err(|error| {
+            QueryError::new(QueryErrorKind::Internal, format!("cannot serialize the query result: {error}"))
+        })
+    }
 }
 
 fn malformed(what: &str, error: &rmp_serde::decode::Error) -> Refusal {

@@ -39,7 +39,7 @@ use crate::peers::own_status::OwnStatusSource;
 use crate::peers::positions::{from_wire, position_from_wire, to_wire};
 use crate::storage::append::Appender;
 use crate::storage::fence::Fence;
-use crate::storage::leaf::{Leaf, LeafResult};
+use crate::storage::leaf::{Caller, Leaf, LeafResult, Reply};
 use crate::storage::leaf_progress::LeafProgress;
 use crate::storage::move_handlers::{handle_caught_up, handle_fence};
 use crate::storage::object_handlers::{handle_orphans, handle_repair};
@@ -520,17 +520,35 @@ impl Node for NodeService {
 
     async fn leaf(&self, request: Request<LeafRequest>) -> Result<Response<Self::LeafStream>, Status> {
         let leaf = self.parts().map(|parts| parts.leaf.clone());
-        let replies = Box::pin(leaf_replies(leaf, request.into_inner()).map(compress_reply).map(Ok));
+        let replies = leaf_replies(leaf, request.into_inner(), Caller::Remote);
+        let replies = Box::pin(replies.map(|message| Ok(compress_reply(message.wire))));
         // Headers that are sent ahead of the first message would wake the front one more time.
         let (first, rest) = replies.into_future().await;
         Ok(Response::new(Box::pin(futures_util::stream::iter(first).chain(rest))))
     }
 }
 
+/// A part of the response to a leaf request.
+pub struct LeafMessage {
+    pub wire: LeafReply,
+    /// The [`Reply::Samples`] for a local caller.
+    pub samples: Vec<oteld_query::LeafReply>,
+}
+
+impl From<LeafReply> for LeafMessage {
+    fn from(wire: LeafReply) -> Self {
+        LeafMessage { wire, samples: Vec::new() }
+    }
+}
+
 /// Executes a leaf request, and yields the messages of its response. Dropping the stream cancels the request.
-pub fn leaf_replies(leaf: Result<Leaf, Refusal>, request: LeafRequest) -> impl Stream<Item = LeafReply> {
+pub fn leaf_replies(
+    leaf: Result<Leaf, Refusal>,
+    request: LeafRequest,
+    caller: Caller,
+) -> impl Stream<Item = LeafMessage> {
     let progress = Arc::new(LeafProgress::default());
-    let reports = progress.clone().report(async move { leaf?.execute(request, &progress).await });
+    let reports = progress.clone().report(async move { leaf?.execute(request, caller, &progress).await });
     reports.flat_map(|(profile, outcome)| futures_util::stream::iter(report_messages(profile, outcome)))
 }
 
@@ -538,7 +556,7 @@ pub fn leaf_replies(leaf: Result<Leaf, Refusal>, request: LeafRequest) -> impl S
 fn report_messages(
     profile: Bytes,
     outcome: Option<Result<LeafResult, Refusal>>,
-) -> impl Iterator<Item = LeafReply> {
+) -> impl Iterator<Item = LeafMessage> {
     let first = LeafReply { profile, ..LeafReply::default() };
     let (first, replies) = match outcome {
         None => (first, Vec::new()),
@@ -547,11 +565,19 @@ fn report_messages(
             (LeafReply { rows_scanned, bytes_scanned, cpu_us: cpu.as_micros() as u64, ..first }, replies)
         }
     };
+    let mut first = LeafMessage::from(first);
+    let mut serialized = Vec::new();
+    for reply in replies {
+        match reply {
+            Reply::Serialized(packed) => serialized.push(packed),
+            Reply::Samples(samples) => first.samples.push(*samples),
+        }
+    }
     let chunk_bytes = bound("reply chunk", REPLY_CHUNK_BYTES);
-    let chunks = (0..).zip(replies).flat_map(move |(part, packed)| {
+    let chunks = (0..).zip(serialized).flat_map(move |(part, packed)| {
         (0..packed.len()).step_by(chunk_bytes).map(move |start| {
             let end = (start + chunk_bytes).min(packed.len());
-            LeafReply { reply: packed.slice(start..end), part, ..LeafReply::default() }
+            LeafMessage::from(LeafReply { reply: packed.slice(start..end), part, ..LeafReply::default() })
         })
     });
     std::iter::once(first).chain(chunks)

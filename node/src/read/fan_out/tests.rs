@@ -76,7 +76,7 @@ impl Transport for Nodes {
         });
         let messages = reports.map(move |(profile, reply)| {
             let cpu_us = if reply.is_some() { cpu_us } else { 0 };
-            Ok(WireReply { profile, reply: reply.unwrap_or_default(), cpu_us, ..WireReply::default() })
+            Ok(WireReply { profile, reply: reply.unwrap_or_default(), cpu_us, ..WireReply::default() }.into())
         });
         Ok(if behaviour.messages == usize::MAX {
             messages.boxed()

@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::BytesMut;
-use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use oteld_cluster::shard_map::Member;
 use oteld_columnar::scan::{MemoryReservation, ScanBudget};
 use oteld_env::Tasks;
 use oteld_query::{LeafReply, QueryError};
-use oteld_rpc::node::{LeafReply as WireReply, LeafRequest as WireRequest, Refusal};
+use oteld_rpc::node::{LeafRequest as WireRequest, Refusal};
 
 use super::small_queries::ScanCost;
 use crate::cluster_view::ClusterView;
 use crate::peers::compression::decompress_reply;
 use crate::peers::connections::Peers;
 use crate::read::profile::LeafTimer;
-use crate::storage::leaf::SCAN_STAGE;
-use crate::storage::service::{StorageParts, leaf_replies};
+use crate::storage::leaf::{Caller, SCAN_STAGE};
+use crate::storage::service::{LeafMessage, StorageParts, leaf_replies};
 
 /// A larger reply is deserialized on the blocking pool, where it can be cancelled and does not delay other requests.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// The messages of a response. Dropping the stream cancels the request.
-pub(super) type Messages = BoxStream<'static, Result<WireReply, tonic::Status>>;
+pub(super) type Messages = BoxStream<'static, Result<LeafMessage, tonic::Status>>;
 
 /// Delivers leaf requests. Tests simulate the storage nodes.
 #[async_trait]
@@ -46,11 +46,12 @@ impl Transport for StorageNodes {
     async fn send(&self, member: Member, request: WireRequest) -> Result<Messages, LeafError> {
         // A call over the network would be a large part of a small query's latency.
         if let Some(local) = self.local.get().filter(|local| local.fence.me() == member.replica) {
-            return Ok(leaf_replies(Ok(local.leaf.clone()), request).map(Ok).boxed());
+            return Ok(leaf_replies(Ok(local.leaf.clone()), request, Caller::Local).map(Ok).boxed());
         }
         let unknown = || LeafError::text("cannot query the storage node: its address is unknown");
         let address = self.view.address(member.node).ok_or_else(unknown)?;
-        Ok(self.connections.query_client(&address).leaf(request).await?.into_inner().boxed())
+        let replies = self.connections.query_client(&address).leaf(request).await?.into_inner();
+        Ok(replies.map_ok(LeafMessage::from).boxed())
     }
 }
 
@@ -63,7 +64,7 @@ pub(super) struct LeafPart {
     pub cost: ScanCost,
 }
 
-/// A response whose replies are still serialized.
+/// A response whose replies are still serialized, unless they are local samples.
 pub(super) struct Received<'a> {
     part: LeafPart,
     packed: Vec<BytesMut>,
@@ -81,8 +82,9 @@ pub(super) async fn receive<'a>(
     let mut part = LeafPart::default();
     let mut packed: Vec<BytesMut> = Vec::new();
     let mut receiving = budget.reservation();
-    while let Some(chunk) = messages.next().await.transpose()? {
-        let chunk = decompress_reply(chunk).map_err(|error| LeafError::Failed(error.to_string()))?;
+    while let Some(LeafMessage { wire, samples }) = messages.next().await.transpose()? {
+        part.replies.extend(samples);
+        let chunk = decompress_reply(wire).map_err(|error| LeafError::Failed(error.to_string()))?;
         timer.report(&chunk.profile);
         if let Some(refusal) = chunk.refusal {
             return Err(LeafError::Refused(refusal));
@@ -104,7 +106,7 @@ pub(super) async fn receive<'a>(
         part.rows_scanned += chunk.rows_scanned;
         part.bytes_scanned += chunk.bytes_scanned;
     }
-    if packed.is_empty() {
+    if packed.is_empty() && part.replies.is_empty() {
         return Err(LeafError::text("the storage node sent an empty query response"));
     }
     Ok(Received { part, packed, memory: receiving })
@@ -113,6 +115,8 @@ pub(super) async fn receive<'a>(
 impl Received<'_> {
     /// Deserializes the replies, and charges them to `budget`.
     pub(super) async fn decode(mut self, tasks: &Tasks, budget: &ScanBudget) -> Result<LeafPart, LeafError> {
+        let local_bytes = self.part.replies.iter().map(|samples| samples.decoded_bytes(0)).sum();
+        budget.reserve(local_bytes).map_err(|error| LeafError::Query(error.into()))?;
         for packed in self.packed {
             let bytes = packed.len();
             let decode = move || LeafReply::decode(&packed).map(|reply| (reply.decoded_bytes(bytes), reply));
