@@ -7,6 +7,10 @@ const CATCH_UP_MAX: i64 = 30;
 /// Older evaluations are not made up, because they would delay the current one.
 const CATCH_UP_MS_MAX: i64 = 5 * 60_000;
 
+/// Evaluations start in this many bursts per interval, and at least once a second. A burst reuses threads and CPU caches.
+const BURSTS: i64 = 60;
+const BURST_MS_MAX: i64 = 1000;
+
 /// Evenly spaced times, in Unix milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
@@ -23,6 +27,13 @@ impl Schedule {
     /// Returns the first time after `now_ms`.
     pub fn next(self, now_ms: i64) -> i64 {
         now_ms - (now_ms - self.phase_ms).rem_euclid(self.interval_ms) + self.interval_ms
+    }
+
+    /// Returns when to start the evaluation for [`Schedule::next`].
+    pub fn next_start(self, now_ms: i64) -> i64 {
+        let burst_ms = (self.interval_ms / BURSTS).clamp(1, BURST_MS_MAX);
+        let next_ms = self.next(now_ms);
+        next_ms + (-next_ms).rem_euclid(burst_ms)
     }
 
     /// Returns the schedule of the queries of a group with this `query_offset`.
@@ -66,6 +77,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn evaluation_starts_with_the_next_burst() {
+        let start = |interval_ms, hash| Schedule::new(interval_ms, hash).next_start(0);
+        assert_eq!([start(60_000, 4000), start(60_000, 4001), start(600_000, 4001)], [4000, 5000, 5000]);
+        assert_eq!([start(6000, 4001), start(50, 7)], [4100, 7]);
+    }
 
     proptest! {
         #[test]

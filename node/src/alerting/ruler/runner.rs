@@ -160,7 +160,7 @@ impl GroupTask {
                 biased;
                 _ = definition.changed() => {}
                 _ = assignment.changed() => {}
-                () = sleep_ms(schedule.next(now_ms) - ruler.now_ms()) => {}
+                () = sleep_ms(schedule.next_start(now_ms) - ruler.now_ms()) => {}
             }
         }
     }

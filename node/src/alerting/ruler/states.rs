@@ -47,8 +47,8 @@ pub(super) struct StateTable {
     snapshots: BTreeMap<GroupId, Arc<Snapshot>>,
     /// The groups that have a rule whose data is unavailable.
     outages: BTreeSet<GroupId>,
-    /// The size of each group's alerts, including what its running evaluation has added.
-    alert_bytes: BTreeMap<GroupId, usize>,
+    /// The size of each group's alerts, including what its running evaluation has added, by tenant.
+    alert_bytes: BTreeMap<String, BTreeMap<GroupId, usize>>,
     alert_bytes_max: usize,
 }
 
@@ -65,16 +65,19 @@ impl StateTable {
     /// (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998). The rules of a tenant
     /// divide its share likewise, so that a storm leaves room for other alerts.
     pub(super) fn reserve(&mut self, id: &GroupId, held_bytes: usize, wanted_bytes: usize) -> usize {
-        let of_tenant = self.alert_bytes.iter().filter(|(other, _)| other.tenant == id.tenant);
-        let tenant_bytes: usize = of_tenant.map(|(_, bytes)| bytes).sum();
+        let tenant_bytes: usize = self.alert_bytes_of(&id.tenant).values().sum();
         let free = self.alert_bytes_max.saturating_sub(self.alert_bytes() + tenant_bytes) / 2;
         let granted = wanted_bytes.min((RULE_SHARES * free).saturating_sub(held_bytes) / (RULE_SHARES + 1));
-        *self.alert_bytes.entry(id.clone()).or_default() += granted;
+        *self.alert_bytes_of(&id.tenant).entry(id.clone()).or_default() += granted;
         granted
     }
 
     pub(super) fn alert_bytes(&self) -> usize {
-        self.alert_bytes.values().sum()
+        self.alert_bytes.values().flat_map(BTreeMap::values).sum()
+    }
+
+    fn alert_bytes_of(&mut self, tenant: &str) -> &mut BTreeMap<GroupId, usize> {
+        self.alert_bytes.entry(tenant.to_owned()).or_default()
     }
 
     pub(super) fn get(&self, id: &GroupId) -> Option<Arc<Snapshot>> {
@@ -90,7 +93,8 @@ impl StateTable {
         let id = snapshot.id.clone();
         let is_own = snapshot.is_own;
         if self.store(snapshot, now_ms) || is_own {
-            self.alert_bytes.insert(id.clone(), self.snapshots[&id].state.alert_bytes());
+            let bytes = self.snapshots[&id].state.alert_bytes();
+            self.alert_bytes_of(&id.tenant).insert(id.clone(), bytes);
         }
     }
 
@@ -141,7 +145,10 @@ impl StateTable {
             catalog.groups.contains_key(id) || now_ms - of.stored_at_ms < ORPHAN_RETENTION_MS
         });
         self.outages.retain(|id| self.snapshots.contains_key(id));
-        self.alert_bytes.retain(|id, _| self.snapshots.contains_key(id) || catalog.groups.contains_key(id));
+        self.alert_bytes.retain(|_, groups| {
+            groups.retain(|id, _| self.snapshots.contains_key(id) || catalog.groups.contains_key(id));
+            !groups.is_empty()
+        });
     }
 }
 
