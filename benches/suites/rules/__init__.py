@@ -9,6 +9,7 @@ a series per target, with a sample every 15 s. A late request is delayed by one 
 Five single nodes run at the same time, and get the same requests. The CPU of rules is that of a server with rules minus
 that of one without. A third oteld gets every request on time, which shows the cost of late data. Prometheus stores the
 late samples, but evaluates no step again. Neither sends notifications during that measurement.
+oteld's rules cost more for a quarter of an hour after each flush, so the measurement must be long enough to have one.
 
 Finally, services start to fail while the rules and the ingest continue. An alert arrives at worst one interval plus the
 time after its evaluation. Fails if a server skips evaluations, or the servers disagree about the number of alerts.
@@ -47,7 +48,7 @@ def add_options(add: Callable[..., object]) -> None:
     add("--late-percent", type=float, default=1, help="delay this share of the requests [%(default)s]")
     add("--history", type=positive, default=60, help="first load this many minutes of samples [%(default)s]")
     add("--warm-up", type=positive, default=6, help="evaluate for this many minutes before measuring [%(default)s]")
-    add("--minutes", type=positive, default=15, help="measure the CPU for this many minutes [%(default)s]")
+    add("--minutes", type=positive, default=60, help="measure the CPU for this many minutes [%(default)s]")
     add("--items", type=positive, default=200_000, help="search clues in this many spans and logs [%(default)s]")
 
 
@@ -66,6 +67,8 @@ def count_outcomes(server: Server) -> collections.Counter[str]:
             counts["failing"] += rule["health"] != "ok"
             counts["alerts"] += len(rule.get("alerts", []))
     for line in server.get("/metrics").decode().splitlines():
+        if line.startswith("oteld_store_flushes_total"):
+            counts["flushes"] += int(float(line.split()[-1]))
         if line.startswith(("oteld_rules_missed_iterations_total", "prometheus_rule_group_iterations_missed_total")):
             counts["skipped"] += int(float(line.split()[-1]))
     return counts
@@ -90,6 +93,7 @@ def compare(baselines: dict[Server, Server], options: argparse.Namespace) -> lis
             "CPU without rules, s/min": f"{cpu[baseline]:.2f}",
             "CPU of rules, s/min": f"{cpu[server] - cpu[baseline]:.2f}",
             "relative to Prometheus": f"{(cpu[server] - cpu[baseline]) / (cpu[peer] - cpu[baselines[peer]]):.2f}",
+            "flushes": counts["flushes"] - before[server]["flushes"],
             "active alerts": counts["alerts"],
             "failing rules": counts["failing"],
         })
