@@ -39,6 +39,7 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                 ordinal = 0;
             }
             for item in items {
+                decoder.has_removed_text.set(false);
                 let decoded = decoder.log_record(&mut columns, &mut record, item);
                 if decoder.isolate(decoded, item, ITEM)? == Some(true) {
                     decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
@@ -51,6 +52,11 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
                         has_secret: false,
                     };
                     decoder.identify(builder, stream.id, &mut record, &mut fingerprint, ordinal);
+                    // Records that differ only in the removed text are no retries of each other.
+                    if decoder.has_removed_text.get() {
+                        fingerprint.hash = xxh3_64_with_seed(item.remaining(), fingerprint.hash);
+                        fingerprint.has_secret = true;
+                    }
                     builder.push_log(&stream, &record);
                     fingerprints.push(fingerprint);
                 }

@@ -41,6 +41,7 @@ mod service;
 mod traces;
 mod unknown;
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use oteld_columnar::batch::{SeriesCache, SeriesLookup, WriteRows};
@@ -144,6 +145,8 @@ struct Decoder<'a> {
     tenant: &'a Tenant,
     occurrence: Occurrence,
     redactor: Option<&'a Redactor>,
+    /// Set whenever redaction removes text, after which distinct items can be equal.
+    has_removed_text: Cell<bool>,
     strings: RecentStrings,
     empty_string: Arc<str>,
     series: SeriesLookup<'a>,
@@ -170,6 +173,7 @@ impl<'a> Decoder<'a> {
             tenant,
             occurrence,
             redactor,
+            has_removed_text: Cell::new(false),
             strings: RecentStrings::default(),
             empty_string: "".into(),
             series,

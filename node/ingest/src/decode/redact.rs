@@ -46,16 +46,24 @@ impl Decoder<'_> {
     /// Returns `text` without the matches of the masks.
     #[inline]
     pub(super) fn apply_masks<'t>(&self, text: &'t str) -> Cow<'t, str> {
-        match self.redactor.and_then(|redactor| redactor.mask(text.as_bytes())) {
+        match self.mask(text.as_bytes()) {
             Some(masked) => String::from_utf8_lossy(&masked).into_owned().into(),
             None => text.into(),
         }
     }
 
+    /// Returns `None` if no mask matches.
+    fn mask(&self, text: &[u8]) -> Option<Vec<u8>> {
+        self.redactor?.mask(text).inspect(|_| self.has_removed_text.set(true))
+    }
+
     fn redact_entry(&mut self, keys: &[&str], path: &str, value: &mut AnyValue) -> Result<bool, DecodeError> {
         let Some(redactor) = self.redactor else { return Ok(true) };
         match keys.iter().filter_map(|key| redactor.action(key)).min() {
-            Some(KeyAction::Drop) => return Ok(false),
+            Some(KeyAction::Drop) => {
+                self.has_removed_text.set(true);
+                return Ok(false);
+            }
             Some(KeyAction::Hash) => self.hash(value)?,
             // A mask for card numbers also matches a bound such as 0.30000000000000004.
             None if matches!((path, &*value), ("le" | "quantile", AnyValue::String(text)) if text.parse::<f64>().is_ok()) =>
@@ -67,18 +75,17 @@ impl Decoder<'_> {
 
     /// An entry of a nested map matches by its own key or by its dotted path, which is how queries name it.
     fn redact_at(&mut self, path: &str, value: &mut AnyValue) -> Result<(), DecodeError> {
-        let Some(redactor) = self.redactor else { return Ok(()) };
         match value {
             AnyValue::String(text) => {
                 if let Some(redacted) = self.redact_json(path, text)? {
                     *text = self.string(&redacted)?;
                 }
-                if let Some(masked) = redactor.mask(text.as_bytes()) {
+                if let Some(masked) = self.mask(text.as_bytes()) {
                     *text = self.string(&String::from_utf8_lossy(&masked))?;
                 }
             }
             AnyValue::Bytes(bytes) => {
-                if let Some(masked) = redactor.mask(bytes) {
+                if let Some(masked) = self.mask(bytes) {
                     self.ticket.charge(masked.capacity() + ARC_BYTES)?;
                     *bytes = masked.into();
                 }
@@ -106,7 +113,10 @@ impl Decoder<'_> {
             AnyValue::Empty => return Ok(()),
             AnyValue::Array(values) => return values.iter_mut().try_for_each(|value| self.hash(value)),
             // The keys may be sensitive too.
-            AnyValue::KeyValues(_) => MASK.to_owned(),
+            AnyValue::KeyValues(_) => {
+                self.has_removed_text.set(true);
+                MASK.to_owned()
+            }
             AnyValue::String(text) => redactor.hash(text.as_bytes()),
             AnyValue::Bytes(bytes) => redactor.hash(bytes),
             AnyValue::Bool(value) => redactor.hash(value.to_string().as_bytes()),

@@ -18,7 +18,7 @@ impl Decoder<'_> {
     #[inline]
     pub(super) fn redact_json(&mut self, path: &str, text: &str) -> Result<Option<String>, DecodeError> {
         let Some(redactor) = self.redactor else { return Ok(None) };
-        let redacted = redact(redactor, path, text, 0);
+        let redacted = redact(redactor, path, text, 0).inspect(|_| self.has_removed_text.set(true));
         self.ticket.charge(redacted.as_ref().map_or(0, String::capacity))?;
         Ok(redacted)
     }

@@ -11,6 +11,7 @@ use oteld_ingest::Occurrence;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_ingest::decode::{DecodeContext, PushFormat, decode_json, decode_loki_push};
 use oteld_ingest::identity::{Attempt, Declaration};
+use oteld_types::policy::{HashKey, RedactionRules, Redactor};
 use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
@@ -24,6 +25,7 @@ struct Store {
     random: Random,
     declaration: Declaration,
     identifies_content: bool,
+    redactor: Option<Redactor>,
     records: BTreeSet<(RequestId, u32)>,
     sums: BTreeMap<(String, u64), i64>,
 }
@@ -34,6 +36,7 @@ impl Store {
             random: Random::from_seed(seed),
             declaration: Declaration::Nothing,
             identifies_content: true,
+            redactor: None,
             records: BTreeSet::new(),
             sums: BTreeMap::new(),
         }
@@ -50,7 +53,7 @@ impl Store {
             tenant: &Tenant::default(),
             occurrence: Occurrence { id, arrived_unix_nano: START },
             series_cache: &SeriesCache::new(0),
-            redactor: None,
+            redactor: self.redactor.as_ref(),
             keeps_entity_refs: true,
         };
         let ticket = &mut Admission::new(AdmitOptions::default()).ticket();
@@ -210,6 +213,31 @@ fn different_lines_with_one_precise_time_are_all_kept() {
         store.receive(&otlp(&[&[Line { time: START + 1, text }]], true));
     }
     assert_eq!(store.records.len(), 100);
+}
+
+#[test]
+fn records_that_differ_only_in_redacted_text_are_all_kept() {
+    let set = |text: &str| BTreeSet::from([text.to_owned()]);
+    let rules = RedactionRules { drop: set("user"), mask: set(r"pin\d"), ..RedactionRules::default() };
+    type Field = (&'static str, Value);
+    let fields: [fn(u64) -> Field; 4] = [
+        |n| ("body", json!({ "stringValue": format!(r#"login {{"user":{n}}}"#) })),
+        |n| ("body", json!({ "stringValue": format!("pin{n}") })),
+        |n| ("attributes", json!([{ "key": "user", "value": { "intValue": n } }])),
+        |n| ("attributes", json!([{ "key": "text", "value": { "stringValue": format!("pin{n}") } }])),
+    ];
+    for field in fields {
+        let redactor = Redactor::new(&rules, HashKey([1; 16]), "t").ok();
+        let mut store = Store { redactor, ..Store::new(0) };
+        // The last two requests are retries, in another order.
+        for (n, times) in [(1, [1, 2]), (2, [1, 2]), (1, [2, 1]), (2, [2, 1])] {
+            let (name, value) = field(n);
+            let record = |time: &u64| json!({ "timeUnixNano": (START + time).to_string(), name: value });
+            let records = Vec::from_iter(times.iter().map(record));
+            store.receive(&json!({ "resourceLogs": [{ "scopeLogs": [{ "logRecords": records }] }] }));
+        }
+        assert_eq!(store.records.len(), 4, "{:?}", field(0));
+    }
 }
 
 #[test]
