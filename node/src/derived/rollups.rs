@@ -195,9 +195,15 @@ impl RollupWriter {
             let days = Day::of(floor)..Day(Day::of(Window(end.0 - 1)).0 + 1);
             let request = CoverageRequest { days: days.clone(), resolutions: policy.resolutions().collect() };
             let coverage = self.data.query(tenant, request).await?;
-            for day in coverage.days().into_iter().filter(|day| days.contains(day)) {
+            // A memtable reveals only the first and the last day of its points, so any day from there on may have some.
+            let listed = coverage.days();
+            let is_unflushed =
+                |day: &&Day| policy.resolutions().any(|of| coverage.state(of, **day) == DayState::Unflushed);
+            let first_unflushed = listed.iter().find(is_unflushed).copied().unwrap_or(days.end);
+            let first = listed.first().map_or(days.end, |first| days.start.max(*first));
+            for day in (first.0..days.end.0).map(Day) {
                 let mut states = policy.buildable_states(&coverage, day);
-                states.retain(|(_, state)| *state != DayState::Current);
+                states.retain(|(_, state)| *state != DayState::Current || day >= first_unflushed);
                 if !states.is_empty() && coverage.has_raw_points(day) {
                     let resolutions = Vec::from_iter(states.into_iter().map(|(resolution, _)| resolution));
                     pending.entry(day).or_default().push((

@@ -153,16 +153,16 @@ async fn raw_points_expire_only_after_their_day_is_rolled_up() {
     let (_node, front) = single_node(&dir.path().join("node"), &["rollups.interval=2s"]).await;
     // The owner of a day would wait 60 rounds for the flush of these points.
     let start = (now() / DAY - 7) * DAY;
-    let points = (0..2 * 24 * 60).map(|minute| (start + minute * MINUTE + MINUTE / 2, 1.0));
+    let points = (0..4 * 24 * 60).map(|minute| (start + minute * MINUTE + MINUTE / 2, 1.0));
     front.store(&metrics("a", "load", false, points), Way::Grpc).await;
     front.expect_ctl("retention set rollups-1h 1y", 0, &[]);
     front.expect_ctl("retention set metrics 2h --yes --now", 0, &[]);
 
-    let sum = "sum(sum_over_time(load[2d]))";
+    let sum = "sum(sum_over_time(load[4d]))";
     until_within(5 * PATIENCE, "the raw points expire", async || {
-        let found = value(&front, sum, start + 2 * DAY, "raw").await?;
+        let found = value(&front, sum, start + 4 * DAY, "raw").await?;
         if found.0.is_null() { Ok(()) } else { Err(format!("{found:?}").into()) }
     })
     .await;
-    assert_eq!(value(&front, sum, start + 2 * DAY, "auto").await, Ok((json!("2880"), false)));
+    assert_eq!(value(&front, sum, start + 4 * DAY, "auto").await, Ok((json!("5760"), false)));
 }
