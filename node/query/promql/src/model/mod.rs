@@ -139,14 +139,15 @@ pub(crate) fn each_lane(
         if starts.iter().fold(0, |any, start| any | start) == 0 {
             return visit(&lane);
         }
-        // Remote write states no type, but only counters have start times. Their labels name one writer.
-        if is_untyped_prometheus(&found.series.metric) {
+        // Remote write states no type, but only counters have lasting start times. Their labels name one writer.
+        let is_moving = starts.is_sorted_by(|start, next| start < next);
+        if is_untyped_prometheus(&found.series.metric) && !(is_moving && starts.len() > 2) {
             let first = found.times_unix_nano.partition_point(|time| *time < range.start);
             let Resets { births, doubts, .. } =
                 Resets::find(found, first..first + points.rows().len(), known_births);
             return visit(&Lane { births: &births, doubts: &doubts, ..lane });
         }
-        if starts.is_sorted_by(|start, next| start < next) {
+        if is_moving {
             return visit(&lane);
         }
     }

@@ -461,6 +461,8 @@ fn remote_written_counters_count_from_their_start_times() {
     assert_eq!(increase(scrapes(450..=600, -START, 500)), "{} 0", "no start time");
     let restarted = [scrapes(0..=435, -86_400, 3), scrapes(450..=600, 440, 7)].concat();
     assert_eq!(increase(restarted), "{} 7", "a restart without a decrease");
+    let moving = (0..=600).step_by(15).map(|at| point(at - 15, at, 50_000 + at));
+    assert_eq!(increase(moving.collect()), "{} 300", "each sample starts at the previous one");
 }
 
 #[test]
