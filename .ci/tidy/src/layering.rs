@@ -205,7 +205,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("console", ""),
             ("jobs", "cluster_view readiness peers"),
             ("derived", "tenancy cluster_view write read jobs gatherer admin"),
-            ("deletion", "tenancy parameters auth read derived gatherer admin"),
+            ("deletion", "tenancy parameters peers auth read derived gatherer admin"),
             ("usage", "tenancy auth read gatherer admin jobs"),
             ("doctor", "read gatherer admin"),
             ("edit", "tenancy gatherer"),
