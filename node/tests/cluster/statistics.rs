@@ -388,6 +388,10 @@ async fn statistics_follow_deletions_and_lifts() {
     front.expect_ctl("delete lift 1", 0, &[]);
     front.store(&span("a", 1, 1, start), Way::Grpc).await;
     until_span_count(&front, 4.0).await;
+    // A minute that is still scanned would show the spans of the service whose metrics are deleted.
+    let services = [json!(["b", 2, 0, 0]), json!(["a", 1, 0, 0]), json!(["c", 1, 0, 0])];
+    let calls = [json!(["user", "a", 1, 0]), json!(["user", "b", 2, 0]), json!(["user", "c", 1, 0])];
+    until_stored(&front, &Value::from([services, calls].concat())).await;
     for label in ["service", "server"] {
         front.expect_ctl(&format!(r#"delete metrics {{{label}="c"}} --yes"#), 0, &[]);
     }
