@@ -8,7 +8,7 @@ use oteld_query::promql::{LOOKBACK_MS, MatchOp, Matcher, Plan};
 
 use crate::erasure::calls_query;
 use crate::evaluate::Backend;
-use crate::group::{Language, Rule, RuleKey, RuleKind};
+use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
 use crate::series::ALERTS;
 use crate::state::GroupState;
 
@@ -28,51 +28,51 @@ pub(crate) fn metric_of(selector: &[Matcher]) -> Option<&str> {
     selector.iter().find(|of| of.name == METRIC_NAME && of.op == MatchOp::Equal).map(|of| &*of.value)
 }
 
-/// The order that the rules of a group must keep.
-#[derive(Default)]
-pub(crate) struct Dependencies {
-    rules: Vec<Rule>,
-    /// For each rule, the index of the first one with which it may be in a batch; `None` if it must run alone.
-    earliest: Vec<Option<usize>>,
+/// Consecutive rules of a group.
+pub(crate) type Batch<'a> = Vec<(RuleKey, &'a Rule)>;
+
+/// Returns the batches of a group in their order. A rule that is new or has failed runs alone.
+pub(crate) async fn batches<'a>(
+    backend: &impl Backend,
+    group: &'a Group,
+    previous: &GroupState,
+) -> Vec<Batch<'a>> {
+    let cached = &group.cache.earliest_companions;
+    if let Some(earliest) = cached.get() {
+        return divide(group, earliest, previous);
+    }
+    let rules = group.rules.clone();
+    let earliest = backend.compute(move || earliest_companions(&rules)).await;
+    divide(group, cached.get_or_init(|| earliest), previous)
 }
 
-impl Dependencies {
-    /// Parses each expression if the rules have changed.
-    pub(crate) async fn update(&mut self, backend: &impl Backend, rules: &[Rule]) {
-        if self.rules != rules {
-            let rules = rules.to_vec();
-            *self = backend.compute(move || Dependencies::new(rules)).await;
+fn divide<'a>(group: &'a Group, earliest: &[Option<usize>], previous: &GroupState) -> Vec<Batch<'a>> {
+    let mut batches = Vec::<Batch<'_>>::new();
+    // `None` if the batch accepts no further rule.
+    let mut batch_ms = None;
+    for (index, ((key, rule), earliest)) in group.keyed_rules().zip(earliest).enumerate() {
+        let state = previous.rules.get(&key).filter(|state| state.failure().is_none());
+        let own_ms = earliest.and(state).map(|state| state.elapsed_ms);
+        let joint_ms: Option<i64> =
+            batch_ms.zip(own_ms).map(|(batch_ms, own_ms): (i64, _)| batch_ms + own_ms);
+        let may_join = |batch: &Batch<'_>| {
+            *earliest <= Some(index - batch.len())
+                && batch.len() < BATCH_RULES_MAX
+                && joint_ms.is_some_and(|joint_ms| joint_ms <= BATCH_MS_MAX)
+        };
+        if let Some(batch) = batches.last_mut().filter(|batch| may_join(batch)) {
+            batch.push((key, rule));
+            batch_ms = joint_ms;
+        } else {
+            batches.push(vec![(key, rule)]);
+            batch_ms = own_ms;
         }
     }
+    batches
+}
 
-    fn new(rules: Vec<Rule>) -> Self {
-        let earliest = (0..rules.len()).map(|index| earliest_companion(&rules, index)).collect();
-        Dependencies { rules, earliest }
-    }
-
-    /// Returns the consecutive batches of the rules with these `keys`. A rule that is new or has failed runs alone.
-    pub(crate) fn batches<'a, T>(
-        &self,
-        keyed: &'a [(RuleKey, T)],
-        previous: &GroupState,
-    ) -> Vec<&'a [(RuleKey, T)]> {
-        let mut starts = Vec::new();
-        // `None` if the batch accepts no further rule.
-        let mut batch_ms = None;
-        for (index, ((key, _), earliest)) in keyed.iter().zip(&self.earliest).enumerate() {
-            let state = previous.rules.get(key).filter(|state| state.failure().is_none());
-            let own_ms = earliest.and(state).map(|state| state.elapsed_ms);
-            let start = starts.last().copied().unwrap_or(0);
-            let may_join = *earliest <= Some(start) && index - start < BATCH_RULES_MAX;
-            let joint_ms = batch_ms.zip(own_ms).map(|(batch_ms, own_ms)| batch_ms + own_ms);
-            batch_ms = joint_ms.filter(|joint_ms| may_join && *joint_ms <= BATCH_MS_MAX).or_else(|| {
-                starts.push(index);
-                own_ms
-            });
-        }
-        let ends = starts.iter().skip(1).copied().chain([keyed.len()]);
-        starts.iter().zip(ends).map(|(start, end)| &keyed[*start..end]).collect()
-    }
+fn earliest_companions(rules: &[Rule]) -> Vec<Option<usize>> {
+    (0..rules.len()).map(|index| earliest_companion(rules, index)).collect()
 }
 
 /// Returns the index after the last rule whose output `rules[index]` may read.
@@ -105,8 +105,7 @@ mod tests {
         let rules = keyed.iter().map(|(key, _)| (*key, RuleState::default())).collect();
         let mut previous = GroupState { time_ms: 0, rules };
         adjust(previous.rules.get_mut(&keyed[1].0).unwrap());
-        let batches = Dependencies::new(group.rules.clone()).batches(&keyed, &previous);
-        batches.iter().map(|batch| batch.len()).collect()
+        divide(&group, &earliest_companions(&group.rules), &previous).iter().map(Vec::len).collect()
     }
 
     #[test]

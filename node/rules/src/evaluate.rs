@@ -6,7 +6,7 @@ use oteld_query::QueryError;
 use oteld_query::promql::{LOOKBACK_MS, Labels, Sample};
 use oteld_query::senders::SendersRequest;
 
-use crate::batches::Dependencies;
+use crate::batches::batches;
 use crate::erasure::Erasures;
 use crate::expand::{Expander, Expansion};
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
@@ -134,7 +134,6 @@ pub struct Evaluator<B> {
     /// The series of each rule that may be stored without a stale marker.
     open_series: BTreeMap<RuleKey, BTreeSet<Labels>>,
     senders: SenderWatch,
-    dependencies: Dependencies,
 }
 
 /// A rule whose result is ready to be stored.
@@ -170,7 +169,6 @@ impl<B: Backend> Evaluator<B> {
             default_offset_ms,
             open_series: BTreeMap::new(),
             senders: SenderWatch::default(),
-            dependencies: Dependencies::default(),
         }
     }
 
@@ -188,13 +186,11 @@ impl<B: Backend> Evaluator<B> {
         let tick = tick_at(time_ms);
         let mut incomplete = incomplete.clone();
 
-        self.dependencies.update(&self.backend, &group.rules).await;
-
         // Batches run in order, because a rule may read the output of an earlier one.
-        let keyed = Vec::from_iter(group.keyed_rules());
         let mut rules = BTreeMap::new();
         let mut write_outage = None;
-        for batch in self.dependencies.batches(&keyed, &previous) {
+        let batches = batches(&self.backend, group, &previous).await;
+        for batch in &batches {
             let started_ms = self.backend.now_ms();
             let mut states = Vec::with_capacity(batch.len());
             for &(key, rule) in batch {

@@ -27,15 +27,19 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slo: Option<Slo>,
     #[serde(skip)]
-    pub(crate) keys: RuleKeys,
+    pub(crate) cache: GroupCache,
 }
 
-/// The keys of a group's rules, computed at their first use. The kinds, names and labels must not change afterwards.
+/// What follows from the rules of a group, computed at its first use. The rules must keep their meaning afterwards.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RuleKeys(OnceLock<Vec<RuleKey>>);
+pub(crate) struct GroupCache {
+    keys: OnceLock<Vec<RuleKey>>,
+    /// For each rule, the index of the first one with which it may be in a batch; `None` if it must run alone.
+    pub earliest_companions: OnceLock<Vec<Option<usize>>>,
+}
 
-/// The keys follow from the rules, so they do not distinguish groups.
-impl PartialEq for RuleKeys {
+/// The cache does not distinguish groups.
+impl PartialEq for GroupCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -119,13 +123,13 @@ impl Group {
             source_tenants: Vec::new(),
             rules,
             slo: None,
-            keys: RuleKeys::default(),
+            cache: GroupCache::default(),
         }
     }
 
     /// Yields the rules in order of evaluation.
     pub fn keyed_rules(&self) -> impl Iterator<Item = (RuleKey, &Rule)> {
-        let keys = self.keys.0.get_or_init(|| keys_of(&self.rules));
+        let keys = self.cache.keys.get_or_init(|| keys_of(&self.rules));
         assert_eq!(keys.len(), self.rules.len(), "the rules of a group changed after their first use");
         keys.iter().copied().zip(&self.rules)
     }

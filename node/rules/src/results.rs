@@ -1,12 +1,12 @@
 //! Runs the queries of a [batch](crate::batches), and turns their results into series and pending alerts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_query::QueryError;
 use oteld_query::promql::Labels;
 use oteld_query::template::alert::Context;
 
-use crate::evaluate::{Answer, Backend, External, Query, Tick};
+use crate::evaluate::{Answer, Backend, External, Query, Tick, Vector};
 use crate::expand::{self, Expander, Expansion};
 use crate::group::{Rule, RuleKind};
 use crate::series::{self, Output};
@@ -28,9 +28,11 @@ pub(crate) enum Product {
 
 /// A rule with all that the expansion of its answer needs.
 struct Answered {
+    /// The position of the rule in its batch.
+    index: usize,
     rule: Rule,
     active: BTreeSet<Labels>,
-    answer: Answer,
+    vector: Vector,
 }
 
 /// Returns the result of each rule. `active` returns the labels of the active alerts of the rule at an index.
@@ -41,40 +43,42 @@ pub(crate) async fn of_batch<B: Backend>(
     rules: &[&Rule],
     active: impl Fn(usize) -> BTreeSet<Labels>,
 ) -> Vec<Result<RuleResult, QueryError>> {
-    let mut results = Vec::with_capacity(rules.len());
-    let mut indexes = Vec::new();
+    let mut answers = answers(backend, tick, rules).await;
     let mut answered = Vec::new();
-    for (index, answer) in answers(backend, tick, rules).await.into_iter().enumerate() {
-        let rule = rules[index];
-        results.push(answer.map(|mut answer| {
-            let result =
-                RuleResult { product: Product::empty(rule), warning: answer.warning.take().map(shortened) };
-            if !answer.vector.is_empty() {
-                indexes.push(index);
-                answered.push(Answered { rule: rule.clone(), active: active(index), answer });
-            }
-            result
-        }));
-    }
-    let Some(&first) = indexes.first() else { return results };
-
-    // The rules share one visit to another thread. A rule with queries in its templates is alone in its batch.
-    let limit = tick.group.limit;
-    let expand =
-        move |context: &Context| Vec::from_iter(answered.iter().map(|of| of.product(limit, context)));
-    let expander = Expander { backend, external, rule: rules[first], tick };
-    let products = expander
-        .with_queries(expand)
-        .await
-        .unwrap_or_else(|error| Vec::from_iter(indexes.iter().map(|_| Err(error.clone()))));
-    for (index, product) in indexes.into_iter().zip(products) {
-        match (&mut results[index], product) {
-            (Ok(result), Ok(product)) => result.product = product,
-            (result, Err(error)) => *result = Err(error),
-            (Err(_), Ok(_)) => unreachable!("only answers are expanded"),
+    for (index, answer) in answers.iter_mut().enumerate() {
+        if let Ok(Answer { vector, .. }) = answer
+            && !vector.is_empty()
+        {
+            let vector = std::mem::take(vector);
+            answered.push(Answered { index, rule: rules[index].clone(), active: active(index), vector });
         }
     }
-    results
+
+    // A rule with queries in its templates is alone in its batch.
+    let mut products = products(Expander { backend, external, rule: rules[0], tick }, answered).await;
+    let result = |(index, answer): (usize, Result<Answer, QueryError>)| {
+        let warning = answer?.warning.map(shortened);
+        let product = products.remove(&index).unwrap_or_else(|| Ok(Product::empty(rules[index])))?;
+        Ok(RuleResult { product, warning })
+    };
+    answers.into_iter().enumerate().map(result).collect()
+}
+
+/// Expands the answers in one visit to another thread. Returns the products by [`Answered::index`].
+async fn products<B: Backend>(
+    expander: Expander<'_, B>,
+    answered: Vec<Answered>,
+) -> BTreeMap<usize, Result<Product, QueryError>> {
+    if answered.is_empty() {
+        return BTreeMap::new();
+    }
+    let limit = expander.tick.group.limit;
+    let indexes = Vec::from_iter(answered.iter().map(|of| of.index));
+    let expand = move |context: &Context| {
+        BTreeMap::from_iter(answered.iter().map(|of| (of.index, of.product(limit, context))))
+    };
+    let products = expander.with_queries(expand).await;
+    products.unwrap_or_else(|error| indexes.into_iter().map(|index| (index, Err(error.clone()))).collect())
 }
 
 async fn answers<B: Backend>(
@@ -114,12 +118,10 @@ impl Product {
 
 impl Answered {
     fn product(&self, limit: usize, context: &Context) -> Result<Product, QueryError> {
-        let Answered { rule, active, answer } = self;
+        let Answered { rule, active, vector, .. } = self;
         match rule.kind {
-            RuleKind::Recording => series::recorded(rule, limit, &answer.vector).map(Product::Series),
-            RuleKind::Alerting => {
-                expand::alerts(rule, &answer.vector, active, limit, context).map(Product::Alerts)
-            }
+            RuleKind::Recording => series::recorded(rule, limit, vector).map(Product::Series),
+            RuleKind::Alerting => expand::alerts(rule, vector, active, limit, context).map(Product::Alerts),
         }
     }
 }

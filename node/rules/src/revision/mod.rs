@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use oteld_query::promql::{Labels, MARGIN_MS, MatchOp, Matcher, MatrixSeries, Sample, Timeline};
 use oteld_query::{QueryError, QueryErrorKind};
 
-use crate::batches::Dependencies;
+use crate::batches::batches;
 use crate::evaluate::{Backend, External, Query, Tick};
 use crate::file::traceql_requests;
 use crate::group::{Group, Language, Rule, RuleKey, RuleKind};
@@ -125,7 +125,6 @@ pub struct Reviser<B> {
     external: External,
     default_interval_ms: i64,
     backlogs: BTreeMap<RuleKey, Backlog>,
-    dependencies: Dependencies,
 }
 
 /// Rules that are revised together. Those that record one metric form a unit, because its series do not name their rule.
@@ -141,13 +140,7 @@ struct Due<'a> {
 
 impl<B: History> Reviser<B> {
     pub fn new(backend: B, external: External, default_interval_ms: i64) -> Self {
-        Reviser {
-            backend,
-            external,
-            default_interval_ms,
-            backlogs: BTreeMap::new(),
-            dependencies: Dependencies::default(),
-        }
+        Reviser { backend, external, default_interval_ms, backlogs: BTreeMap::new() }
     }
 
     pub fn backend(&self) -> &B {
@@ -171,15 +164,13 @@ impl<B: History> Reviser<B> {
     ) -> Revision {
         let tick = Tick { time_ms: state.time_ms, query_ms: state.time_ms - offset_ms, group };
         let schedule = schedule.earlier_by(offset_ms);
-        let keyed = Vec::from_iter(group.keyed_rules());
-        let mut units = units(&keyed);
+        let mut units = units(group);
         self.backlogs.retain(|key, _| units.contains_key(key));
-        self.dependencies.update(&self.backend, &group.rules).await;
         let mut revision = Revision::default();
-        for batch in self.dependencies.batches(&keyed, state) {
+        for batch in batches(&self.backend, group, state).await {
             let mut due = Vec::new();
             for (key, _) in batch {
-                let Some(rules) = units.remove(key) else { continue };
+                let Some(rules) = units.remove(&key) else { continue };
                 due.extend(self.due(rules, state, tick, schedule).await);
             }
             let mut first_results = self.first_results(&due, group).await.into_iter();
@@ -192,7 +183,7 @@ impl<B: History> Reviser<B> {
                     schedule,
                     floor_ms: unit.floor_ms,
                     steps: unit.steps,
-                    first_result: first_results.next().flatten(),
+                    prefetched: first_results.next().flatten().map(|series| (rule, series)),
                 };
                 let outcome = match rule.kind {
                     RuleKind::Alerting => pass.find_episodes(rule, &state.rules[&key]).await,
@@ -282,10 +273,10 @@ fn reads_whole_traces(expression: &str) -> bool {
 }
 
 /// Returns the units by the key of their first rule.
-fn units<'a>(keyed: &[(RuleKey, &'a Rule)]) -> BTreeMap<RuleKey, Unit<'a>> {
+fn units(group: &Group) -> BTreeMap<RuleKey, Unit<'_>> {
     let mut units = BTreeMap::<_, Unit<'_>>::new();
     let mut by_metric = BTreeMap::new();
-    for &(key, rule) in keyed {
+    for (key, rule) in group.keyed_rules() {
         let first = match rule.kind {
             RuleKind::Alerting => key,
             RuleKind::Recording => *by_metric.entry(&rule.name).or_insert(key),
@@ -313,8 +304,8 @@ struct Pass<'a, B> {
     /// See [`Due::floor_ms`].
     floor_ms: i64,
     steps: Timeline,
-    /// The result of the first call of [`Pass::evaluate`], if its batch has fetched it.
-    first_result: Option<Vec<MatrixSeries>>,
+    /// The result of a rule at all `steps`, if its batch has fetched it.
+    prefetched: Option<(&'a Rule, Vec<MatrixSeries>)>,
 }
 
 /// The results of a rule at several steps.
@@ -330,13 +321,14 @@ impl<B: History> Pass<'_, B> {
     async fn evaluate(&mut self, rule: &Rule, steps: Timeline) -> Result<Results, QueryError> {
         let group = self.tick.group;
         let query = |time_ms| Query::of(rule, group, time_ms);
-        let result = match self.first_result.take() {
+        let is_all = steps == self.steps;
+        let result = match self.prefetched.take_if(|(of, _)| is_all && *of == rule) {
             None => self
                 .backend
                 .query_steps(vec![(query(steps.end_ms), steps)])
                 .await
                 .map(|mut all| all.remove(0)),
-            fetched => Ok(fetched),
+            Some((_, series)) => Ok(Some(series)),
         };
         match result {
             Ok(Some(series)) => return Ok(Results { series, ..Results::default() }),
