@@ -2,7 +2,7 @@
 
 use oteld_columnar::model::{Signal, Tenant};
 use oteld_env::Env;
-use oteld_store::Store;
+use oteld_store::{BackgroundWork, Backlog, Store};
 
 use crate::config::Config;
 use crate::storage::service::StorageParts;
@@ -127,6 +127,9 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
     ] {
         metrics.push(Metric::counter(name, unit, help, value));
     }
+    for (work, backlog) in &status.backlogs {
+        backlog_metrics(*work, *backlog, metrics);
+    }
     for signal in Signal::ALL {
         let floor = store.floor(&Tenant::default(), signal) / 1_000_000_000;
         let help = "Unix time before which the default tenant's data has expired; 0 if none has.";
@@ -143,6 +146,26 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
             rows,
         );
         metrics.push(metric.with("signal", signal.name()));
+    }
+}
+
+fn backlog_metrics(work: BackgroundWork, backlog: Backlog, metrics: &mut Vec<Metric>) {
+    for (name, unit, help, value) in [
+        (
+            "oteld.store.backlog_segments",
+            "{segment}",
+            "Segments, or frozen memtables, for which background work is due.",
+            backlog.segments,
+        ),
+        ("oteld.store.backlog_size", "By", "Bytes for which background work is due.", backlog.bytes),
+        (
+            "oteld.store.backlog_age",
+            "s",
+            "How long the oldest background work has been due.",
+            backlog.age_seconds,
+        ),
+    ] {
+        metrics.push(Metric::gauge(name, unit, help, value).with("work", work.name()));
     }
 }
 

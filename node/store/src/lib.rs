@@ -64,6 +64,7 @@ pub mod objects;
 pub mod replication;
 
 pub use compaction::digest::ShardDigest;
+pub use engine::backlog::{BackgroundWork, Backlog};
 pub use engine::log_index::{TailEntry, TailPage};
 pub use engine::status::StoreStatus;
 pub use engine::usage::SegmentUsage;

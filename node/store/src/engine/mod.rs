@@ -1,6 +1,7 @@
 //! The core of an open store: the state shared by its components, its locks, and the single path for manifest
 //! commits.
 
+pub(crate) mod backlog;
 pub(crate) mod examination;
 pub(crate) mod log_index;
 pub(crate) mod queue;

@@ -6,6 +6,7 @@ use oteld_columnar::model::{Signal, Window};
 use oteld_types::LogPosition;
 use serde::Serialize;
 
+use crate::engine::backlog::{BackgroundWork, Backlog};
 use crate::engine::state::State;
 use crate::segment::open::SegmentContext;
 
@@ -58,6 +59,8 @@ pub struct StoreStatus {
     pub maintenance_error: Option<String>,
     /// Number of undecodable batches quarantined in [`crate::StoreOptions::quarantine_dir`].
     pub set_aside: u64,
+    /// The backlog of every kind of background work.
+    pub backlogs: BTreeMap<BackgroundWork, Backlog>,
 }
 
 impl StoreStatus {
@@ -100,6 +103,7 @@ impl StoreStatus {
             read_only: state.writes.borrow().read_only(),
             maintenance_error: state.counters.maintenance_errors.values().next().cloned(),
             set_aside: state.counters.quarantined,
+            backlogs: BackgroundWork::ALL.map(|work| (work, Backlog::default())).into(),
         }
     }
 }
