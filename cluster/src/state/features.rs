@@ -61,6 +61,8 @@ pub enum Feature {
     AlertGuarantee,
     /// Enables the destinations of PagerDuty and Teams, and body templates. The previous release would not notify them.
     RecentChannels,
+    /// Keeps the metric reads that were recorded while the cluster time was behind. The previous release would forget them.
+    ReadsAcrossTimeJumps,
     /// Enables [`Command::SetTestMarker`]. Stands for a feature of the next release in upgrade tests; release builds
     /// never reach its level.
     TestMarker,
@@ -82,7 +84,8 @@ impl Feature {
             | Feature::EntityRefs
             | Feature::RuleFileVersions
             | Feature::AlertGuarantee
-            | Feature::RecentChannels => 3,
+            | Feature::RecentChannels
+            | Feature::ReadsAcrossTimeJumps => 3,
             Feature::TestMarker => FEATURE_LEVEL + 1,
         }
     }

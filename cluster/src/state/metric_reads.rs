@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oteld_types::tombstone::DAY_NANOS;
 
-use super::ClusterState;
+use super::{ClusterState, Feature};
 use crate::command::Applied;
 
 /// A read is remembered for so many days after its own.
@@ -73,8 +73,16 @@ impl ClusterState {
         applied
     }
 
-    pub(super) fn forget_old_reads(&mut self) {
-        let first_day = self.today().saturating_sub(READ_DAYS);
+    /// Forgets the reads that are too old at `unix_nano`, which is about to become the cluster time.
+    pub(super) fn age_reads(&mut self, unix_nano: u64) {
+        let today = self.today();
+        let next_day = unix_nano / DAY_NANOS;
+        // The time stands still in a new cluster, and while retention is paused. Today's reads may then be from a moment ago.
+        if self.supports(Feature::ReadsAcrossTimeJumps) {
+            let days = self.metric_reads.values_mut().flat_map(BTreeMap::values_mut);
+            days.filter(|day| **day == today).for_each(|day| *day = today.max(next_day.saturating_sub(1)));
+        }
+        let first_day = next_day.saturating_sub(READ_DAYS);
         self.metric_reads.retain(|_, keys| {
             keys.retain(|_, day| *day >= first_day);
             !keys.is_empty()
@@ -113,6 +121,20 @@ mod tests {
             assert_eq!(recent(&state, "shop"), (since, keys.to_owned()));
         }
         assert!(state.metric_reads.is_empty());
+    }
+
+    #[test]
+    fn reads_survive_the_first_cluster_time_and_a_jump() {
+        let mut state =
+            ClusterState { feature_level: crate::state::FEATURE_LEVEL, ..ClusterState::default() };
+        record(&mut state, "shop", &["a"]);
+        state.advance_time(100 * DAY_NANOS);
+        assert_eq!(recent(&state, "shop"), (100, "a".to_owned()));
+        record(&mut state, "shop", &["b"]);
+        for (day, keys) in [(200, "b"), (229, "b"), (230, "")] {
+            state.advance_time(day * DAY_NANOS);
+            assert_eq!(recent(&state, "shop").1, keys, "day {day}");
+        }
     }
 
     #[test]

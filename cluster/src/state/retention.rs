@@ -208,12 +208,12 @@ impl ClusterState {
             };
             floors.insert(signal, floor);
         }
+        self.age_reads(unix_nano);
         self.time_unix_nano = unix_nano;
         if self.created_unix_nano == 0 {
             self.created_unix_nano = unix_nano;
         }
         self.advance_tombstones();
-        self.forget_old_reads();
         if !self.has_first_rules() {
             self.policies.forget_expired_tokens(Duration::from_nanos(unix_nano).as_secs());
         }
