@@ -10,12 +10,16 @@ use oteld_cluster::handle::MetaHandle;
 use oteld_columnar::model::Tenant;
 use oteld_query::usage::UNNAMED_READ;
 use parking_lot::Mutex;
-use tracing::debug;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info};
 
 use crate::cluster_view::ClusterView;
 
 /// A front commits at most once in this interval, and only if a metric was read for the first time that day.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time between the attempts of a front that is stopping.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits on one key, and on the keys of one commit. Further keys are recorded as unknown reads.
 const KEY_BYTES_MAX: usize = 4 << 10;
@@ -75,22 +79,39 @@ impl MetricReads {
     /// Commits the new reads periodically, until the future is dropped.
     pub(crate) async fn commit_periodically(self: Arc<Self>, meta: MetaHandle) {
         loop {
-            tokio::time::sleep(COMMIT_INTERVAL).await;
+            sleep(COMMIT_INTERVAL).await;
             self.commit(&meta).await;
         }
     }
 
-    /// Commits the new reads. They stay pending if that fails.
-    pub(crate) async fn commit(&self, meta: &MetaHandle) {
+    /// Commits the new reads of a front that is stopping. Retries for at most `remaining`, and deducts the time that it took.
+    pub(crate) async fn commit_last(&self, meta: &MetaHandle, remaining: &mut Duration) {
+        let started = Instant::now();
+        let attempts = async {
+            while !self.commit(meta).await {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        if timeout(*remaining, attempts).await.is_err() {
+            info!("cannot record the metrics that were read last: the meta group does not respond");
+        }
+        *remaining = remaining.saturating_sub(started.elapsed());
+    }
+
+    /// Commits the new reads. Returns false if that fails; they then stay pending.
+    async fn commit(&self, meta: &MetaHandle) -> bool {
         let reads = self.pending.lock().by_tenant.clone();
         if reads.is_empty() {
-            return;
+            return true;
         }
         if let Err(error) = meta.propose(Command::RecordMetricReads { reads: reads.clone() }).await {
             debug!(%error, "cannot record the metrics that were read");
-        } else if meta.read().await.is_ok() {
+            return false;
+        }
+        if meta.read().await.is_ok() {
             self.forget(&reads);
         }
+        true
     }
 
     fn forget(&self, committed: &BTreeMap<String, BTreeSet<String>>) {

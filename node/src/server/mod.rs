@@ -55,8 +55,8 @@ use crate::telemetry::metrics::MetricSource;
 
 /// Time allowed for in-flight requests to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time allowed for each attempt to commit the last metric reads at shutdown.
-const LAST_READS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time allowed in total to commit the last metric reads at shutdown. It covers a busy disk or an election.
+const LAST_READS_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Backoff between write probes of a failed disk; doubles after each probe.
 const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -325,25 +325,24 @@ impl Node {
     /// Stops accepting connections, gives open ones a grace period, and closes the store.
     pub async fn stop(self) {
         // If all nodes stop together, the meta group may not outlast the open requests.
-        commit_last_reads(self.metric_reads.as_deref(), &self.meta).await;
+        let mut reads_timeout = LAST_READS_TIMEOUT;
+        if let Some(reads) = &self.metric_reads {
+            reads.commit_last(&self.meta, &mut reads_timeout).await;
+        }
         self.stop.cancel();
         self.meta.leave();
         let served = futures_util::future::join_all(self.servers);
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, served).await.is_err() {
             warn!("shutting down with connections still open after {} s", SHUTDOWN_TIMEOUT.as_secs());
         }
-        commit_last_reads(self.metric_reads.as_deref(), &self.meta).await;
+        if let Some(reads) = &self.metric_reads {
+            reads.commit_last(&self.meta, &mut reads_timeout).await;
+        }
         self.meta.deregister().await;
         self.meta.close().await;
         if let Some(store) = self.store {
             store.close().await;
         }
-    }
-}
-
-async fn commit_last_reads(reads: Option<&MetricReads>, meta: &MetaHandle) {
-    if let Some(reads) = reads {
-        let _ = tokio::time::timeout(LAST_READS_TIMEOUT, reads.commit(meta)).await;
     }
 }
 
