@@ -7,6 +7,7 @@ use oteld_types::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot, watch};
 
+use crate::engine::request_ids::Origin;
 use crate::engine::state::{FrozenMemtable, State};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::log_gaps::InstallOrigin;
@@ -33,6 +34,7 @@ pub(crate) enum Command {
 pub(crate) struct QueuedAppend {
     pub batch: Batch,
     pub accepted: Vec<usize>,
+    pub origin: Origin,
     pub reservation: Reservation,
     pub reply: oneshot::Sender<Result<(), AppendError>>,
     /// The append's share of the queue's byte budget, released once the append is committed.

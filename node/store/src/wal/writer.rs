@@ -143,6 +143,19 @@ impl WalWriter {
     pub(crate) fn write(&mut self, records: &[Record]) -> Result<Vec<u64>, WriteFailure> {
         let all_len = HEADER_BYTES as u64 + payload_len(records);
         self.check_space(all_len)?;
+        self.write_unchecked(records, all_len)
+    }
+
+    /// Same as [`WalWriter::write`], but may use a quarter of `min_free_bytes`. The rest remains for flushes and retention.
+    pub(crate) fn write_into_reserve(&mut self, records: &[Record]) -> Result<Vec<u64>, WriteFailure> {
+        let all_len = HEADER_BYTES as u64 + payload_len(records);
+        let reserve = self.options.min_free_bytes;
+        self.require_free((reserve - reserve / 4).saturating_add(all_len))?;
+        self.write_unchecked(records, all_len)
+    }
+
+    /// Writes a commit group, which has `all_len` bytes with all its definitions.
+    fn write_unchecked(&mut self, records: &[Record], all_len: u64) -> Result<Vec<u64>, WriteFailure> {
         let mut written = self.without_known(records);
         if self.abandoned || self.end.offset + HEADER_BYTES as u64 + payload_len(&written) > self.file_len {
             self.rotate(all_len)?;
@@ -235,19 +248,23 @@ impl WalWriter {
 
     /// After a refusal, smaller groups are refused too. Otherwise, each of them would make a full disk look healthy.
     fn check_space(&mut self, group_len: u64) -> Result<(), WriteFailure> {
+        let reserve = self.options.min_free_bytes;
+        let needed = reserve.saturating_add(group_len.max(self.refused_len.min(margin_bytes(reserve))));
+        let checked = self.require_free(needed);
+        self.refused_len = if checked.is_ok() { 0 } else { self.refused_len.max(group_len) };
+        checked
+    }
+
+    fn require_free(&self, needed: u64) -> Result<(), WriteFailure> {
         let free = self.disk.free_bytes(&self.options.dir);
         let free = free.map_err(|error| {
             WriteFailure::Exhausted(format!("cannot determine the free disk space: {error}"))
         })?;
-        let reserve = self.options.min_free_bytes;
-        let needed = reserve.saturating_add(group_len.max(self.refused_len.min(margin_bytes(reserve))));
         if free < needed {
-            self.refused_len = self.refused_len.max(group_len);
             return Err(WriteFailure::Exhausted(format!(
                 "the disk is full: {free} bytes are free and {needed} are needed"
             )));
         }
-        self.refused_len = 0;
         Ok(())
     }
 

@@ -192,7 +192,7 @@ impl Engine {
         }
 
         let (reply, receiver) = oneshot::channel();
-        slot.send(Command::Append(QueuedAppend { batch, accepted, reservation, reply, room }));
+        slot.send(Command::Append(QueuedAppend { batch, accepted, origin, reservation, reply, room }));
         round.reply = Some(receiver);
         Ok(round)
     }

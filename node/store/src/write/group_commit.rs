@@ -17,6 +17,7 @@ use crate::change_log::Commit;
 use crate::engine::Engine;
 use crate::engine::log_index::IndexEntry;
 use crate::engine::queue::{Command, Install, QueuedAppend, ReceivedSegments};
+use crate::engine::request_ids::Origin;
 use crate::engine::state::{FrozenMemtable, WriteState};
 use crate::error::{AppendError, StoreError};
 use crate::manifest::log_gaps::{InstallOrigin, InstallRecord};
@@ -150,6 +151,7 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
             if has_cursors {
                 engine.env.disk.crash_point("cursor.written");
             }
+            accept_appends_again(engine);
             publish(engine, wal, group, &starts);
         }
         Err(WriteFailure::Exhausted(reason)) => {
@@ -163,13 +165,41 @@ async fn write(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) 
                     engine.wake_flush.notify_one();
                 }
             }
-            refuse(group, &AppendError::ReadOnly { reason });
+            let (pulled, appends) = group.appends.into_iter().partition(|of| of.origin == Origin::Peer);
+            refuse(Group { appends, ..Group::default() }, &AppendError::ReadOnly { reason });
+            write_into_reserve(engine, wal, Group { appends: pulled, ..Group::default() }).await;
         }
         Err(WriteFailure::Failed(reason)) => {
             engine.state.lock().fail(&reason);
             refuse(group, &AppendError::ReadOnly { reason });
         }
     }
+}
+
+fn accept_appends_again(engine: &Engine) {
+    let state = engine.state.lock();
+    if state.is_exhausted() {
+        tracing::info!("accepting appends again");
+        state.writes.send_replace(WriteState::Open);
+    }
+}
+
+/// Writes the pulled parts of a group for which the disk is too full. Read barriers wait for them, whereas clients can retry.
+/// The store still counts as read-only.
+async fn write_into_reserve(engine: &Arc<Engine>, wal: &mut Option<WalWriter>, group: Group) {
+    if group.appends.is_empty() {
+        return;
+    }
+    let records = group.records();
+    let reason = match with_wal(engine, wal, move |wal| wal.write_into_reserve(&records)).await {
+        Ok(starts) => return publish(engine, wal, group, &starts),
+        Err(WriteFailure::Exhausted(reason)) => reason,
+        Err(WriteFailure::Failed(reason)) => {
+            engine.state.lock().fail(&reason);
+            reason
+        }
+    };
+    refuse(group, &AppendError::ReadOnly { reason });
 }
 
 fn refuse(group: Group, error: &AppendError) {
@@ -209,10 +239,6 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
         engine.changes.add_parts(&append.batch, &append.accepted, commit);
     }
     let mut state = engine.state.lock();
-    if state.is_exhausted() {
-        tracing::info!("accepting appends again");
-        state.writes.send_replace(WriteState::Open);
-    }
 
     // The writer may have rotated to a new file for this group.
     if state.log.newest_seq() != Some(wal.end().seq) {

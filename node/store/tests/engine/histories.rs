@@ -338,6 +338,33 @@ async fn small_writes_do_not_hide_a_full_disk() {
 }
 
 #[tokio::test]
+async fn only_pulled_parts_use_a_quarter_of_the_reserve() {
+    let mut world = World::new(48);
+    world.options.min_free_bytes = 4 << 20;
+    let store = world.open().await;
+    for (free_kib, can_pull) in [(4000, true), (3500, true), (3000, false)] {
+        world.disk.set_capacity_bytes(1 << 30);
+        let used = (1 << 30) - world.env().disk.free_bytes(&world.options.dir).unwrap();
+        world.disk.set_capacity_bytes(used + (free_kib << 10));
+        let requests = [world.request(), world.request()];
+        let [sent, pulled] = requests.each_ref().map(Request::batch);
+        let [sent_parts, pulled_parts] = requests.each_ref().map(|of| Vec::from_iter(0..of.parts.len()));
+        // Both appends share a commit group.
+        let outcomes =
+            tokio::join!(store.append(&sent, &sent_parts), store.append_pulled(0, &pulled, &pulled_parts));
+        assert_eq!((outcomes.0.is_ok(), outcomes.1.is_ok()), (false, can_pull), "{outcomes:?}");
+        assert!(store.status().read_only.unwrap().contains("the disk is full"));
+        if can_pull {
+            world.hold(&requests[1]);
+        }
+        world.check(&store.pin());
+    }
+    world.disk.set_capacity_bytes(1 << 30);
+    world.disk.crash();
+    world.check(&world.open().await.pin());
+}
+
+#[tokio::test]
 async fn a_compaction_without_space_does_not_block_a_smaller_one() {
     let mut world = World::new(45);
     let store = world.open().await;
