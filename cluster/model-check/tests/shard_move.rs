@@ -4,7 +4,7 @@
 //! A front with a possibly stale epoch writes one item, which is read repeatedly. Invariant: once the item is
 //! acknowledged or returned by a read, every later read returns it (PROTOCOL, MOVE).
 //!
-//! A read is two atomic steps, querying its quorum and writing back, with arbitrary events in between.
+//! A read is two atomic steps, querying a quorum and writing back to any quorum, with arbitrary events in between.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -54,7 +54,7 @@ struct State {
     /// read.
     is_due: bool,
     lost: Set,
-    /// A read that found the item but has yet to replicate it to its quorum:
+    /// A read that found the item but has yet to replicate it to a quorum:
     /// `(serving replica, epoch, quorum)`.
     read: Option<(u8, u8, Set)>,
 }
@@ -303,13 +303,10 @@ impl Search {
         if epoch == 0 || state.read.is_some() || complete >> leaf & 1 == 0 {
             return Ok(());
         }
-        for set in 1..1_u8 << self.stores {
-            if set >> leaf & 1 == 0
-                || set & !self.members[entry] != 0
-                || !self.quorum[entry][usize::from(set)]
-            {
-                continue;
-            }
+        let quorums = (1..1_u8 << self.stores).filter(|set| {
+            set >> leaf & 1 == 1 && set & !self.members[entry] == 0 && self.quorum[entry][usize::from(*set)]
+        });
+        for set in quorums.clone() {
             let mut asked = *state;
             let answers = |store| match self.without {
                 Without::EpochsOfReads => asked.lost >> store & 1 == 0,
@@ -325,7 +322,9 @@ impl Search {
                 continue;
             }
             asked.has |= 1 << leaf;
-            add(State { read: Some((leaf, epoch, set)), ..asked });
+            for holders in quorums.clone() {
+                add(State { read: Some((leaf, epoch, holders)), ..asked });
+            }
         }
         Ok(())
     }

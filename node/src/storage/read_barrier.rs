@@ -25,7 +25,7 @@ use crate::peers::positions::{from_wire, to_wire};
 use crate::peers::selector::{ReplicaSelector, Suspicion};
 use crate::storage::fence::Fence;
 use crate::storage::read_quorum::{QuorumChoice, QuorumPeer, choose_quorum, is_quorum};
-use crate::storage::replication::fetchers::Fetchers;
+use crate::storage::replication::fetchers::{CatchUpError, Fetchers};
 
 /// Minimum wait for the chosen peers before contacting the others.
 pub(super) const HEDGE_DELAY_MIN: Duration = Duration::from_millis(20);
@@ -48,9 +48,10 @@ pub struct ReadBarrier {
 /// (PROTOCOL, R3).
 struct Round {
     pin: Pin,
-    /// Peers that were asked to replicate the pinned snapshot's rows. These are the peers that this store had
-    /// caught up with before pinning.
-    asked: BTreeSet<QuorumPeer>,
+    /// The peers that this store had caught up with before pinning.
+    checked: BTreeSet<QuorumPeer>,
+    /// The number of peers that were asked to hold the pinned snapshot's rows.
+    asked: usize,
     /// Peers known to hold every row of the pinned snapshot.
     agreed: BTreeSet<QuorumPeer>,
     has_failed: bool,
@@ -70,8 +71,9 @@ impl ReadBarrier {
     /// Returns a snapshot of `shards` that contains all acknowledged writes and is durable on a quorum.
     ///
     /// Catches up with a minimal quorum of peers, pins a snapshot, then has those peers replicate it (write-back).
-    /// If that fails or is slow, contacts the other peers, and pins again with those that have responded. The read
-    /// quorum is thus chosen dynamically (PROTOCOL, R1).
+    /// If that fails or is slow, contacts the other peers, and pins again with those that have responded. The
+    /// read quorum is thus chosen dynamically (PROTOCOL, R1). The quorum that holds the snapshot may be another one, so a
+    /// replica with a full disk can read from a peer that is behind it, and rely on one that is ahead (PROTOCOL, R3).
     ///
     /// # Errors
     /// - Newer shard configurations exist: the front node must restart the query.
@@ -94,6 +96,7 @@ impl ReadBarrier {
             overdue: BTreeSet::new(),
             spare,
             checked: BTreeSet::new(),
+            ahead: BTreeSet::new(),
             confirmed: BTreeMap::new(),
             rounds: Vec::new(),
             failures: Vec::new(),
@@ -188,15 +191,13 @@ impl ReadBarrier {
         let position = reply.position.map(from_wire).unwrap_or_default();
         let shared = entries.iter().filter(|(_, entry)| peer.covers(entry)).map(|(shard, _)| **shard);
         let shared = shared.collect();
-        let is_held = tokio::select! {
-            biased;
-            held = self.fetchers.await_caught_up(peer.replica, &shared, &position, deadline) => held,
-            // A read-only store cannot catch up. Fail fast, so that the front tries another replica.
-            reason = self.store.until_read_only() => return Err(StepError::ReadOnly(reason)),
-        };
-        let late =
-            StepError::Text("responded, but this replica did not catch up with its WAL position in time");
-        if is_held { Ok(confirmed) } else { Err(late) }
+        match self.fetchers.await_caught_up(peer.replica, &shared, &position, deadline).await {
+            Ok(()) => Ok(confirmed),
+            Err(CatchUpError::ReadOnly(reason)) => Err(StepError::ReadOnly(reason)),
+            Err(CatchUpError::Timeout) => Err(StepError::Text(
+                "responded, but this replica did not catch up with its WAL position in time",
+            )),
+        }
     }
 
     async fn write_back(
@@ -244,6 +245,8 @@ struct Attempt<'a> {
     spare: Vec<QuorumPeer>,
     /// The peers whose positions this store has pulled.
     checked: BTreeSet<QuorumPeer>,
+    /// The peers with rows that this read-only store cannot pull. They count only towards the quorum that holds the snapshot.
+    ahead: BTreeSet<QuorumPeer>,
     /// The prefix of this store's WAL that a peer held when it was checked.
     confirmed: BTreeMap<QuorumPeer, LogPrefix>,
     rounds: Vec<Round>,
@@ -266,7 +269,10 @@ impl Attempt<'_> {
             }
 
             // Earlier rounds keep running: any pin that is durable on a quorum is valid (PROTOCOL, R3).
-            let done = self.rounds.iter().position(|round| self.is_quorum(&round.agreed));
+            let done = self
+                .rounds
+                .iter()
+                .position(|round| self.is_quorum(&round.agreed) && self.is_quorum(&round.checked));
             if let Some(done) = done {
                 let Round { pin, agreed, .. } = self.rounds.swap_remove(done);
                 let slow =
@@ -299,9 +305,9 @@ impl Attempt<'_> {
         self.awaited.insert(peer);
     }
 
-    /// Returns whether a peer was checked since the last round began.
+    /// Returns whether a peer was checked, or found to be ahead, since the last round began.
     fn has_unasked_peers(&self) -> bool {
-        self.rounds.last().map_or(0, |round| round.asked.len()) < self.checked.len()
+        self.rounds.last().map_or(0, |round| round.asked) < self.checked.len() + self.ahead.len()
     }
 
     /// A round starts as soon as a quorum is checked. If progress stalls, another starts with the peers checked so
@@ -310,7 +316,7 @@ impl Attempt<'_> {
         let last = self.rounds.last();
         let is_stuck = is_late || self.steps.is_empty() || last.is_some_and(|round| round.has_failed);
         is_stuck && self.has_unasked_peers()
-            || !last.is_some_and(|round| self.is_quorum(&round.asked)) && self.is_quorum(&self.checked)
+            || !last.is_some_and(|round| self.is_quorum(&round.checked)) && self.is_quorum(&self.checked)
     }
 
     fn is_quorum(&self, peers: &BTreeSet<QuorumPeer>) -> bool {
@@ -323,7 +329,7 @@ impl Attempt<'_> {
         self.entries.iter().filter(move |(_, entry)| !is_quorum(entry, me, peers)).map(|(shard, _)| **shard)
     }
 
-    /// Pins a snapshot and asks every checked peer to replicate up to its position, unless the peer already has.
+    /// Pins a snapshot and asks every peer that has responded to replicate up to its position, unless the peer already has.
     fn start_round(&mut self) -> Result<(), Refusal> {
         let barrier = self.barrier;
         let pin = barrier.store.pin();
@@ -331,7 +337,7 @@ impl Attempt<'_> {
         let position = barrier.store.published_up_to(pin.position());
         let number = self.rounds.len();
         let mut agreed = BTreeSet::new();
-        for &peer in &self.checked {
+        for &peer in self.checked.iter().chain(&self.ahead) {
             if self.confirmed.get(&peer).is_some_and(|prefix| prefix.covers(&position))
                 || oteld_env::mutant("hold-skipped")
             {
@@ -342,7 +348,8 @@ impl Attempt<'_> {
             self.steps.push(written.map(move |result| Step::WrittenBack(number, peer, result)).boxed());
             self.awaited.insert(peer);
         }
-        self.rounds.push(Round { pin, asked: self.checked.clone(), agreed, has_failed: false });
+        let asked = self.checked.len() + self.ahead.len();
+        self.rounds.push(Round { pin, checked: self.checked.clone(), asked, agreed, has_failed: false });
         self.hedge_at = Instant::now() + barrier.selector.hedge_delay();
         Ok(())
     }
@@ -372,7 +379,7 @@ impl Attempt<'_> {
         let ReadBarrier { selector, view, .. } = self.barrier;
         match error {
             StepError::Refused(refusal) if !refusal.shards.is_empty() => return Err(refusal),
-            StepError::ReadOnly(_) => {}
+            StepError::ReadOnly(_) => _ = self.ahead.insert(peer),
             StepError::Rpc(_) => selector.suspect(peer.node, Suspicion::Unreachable),
             StepError::Refused(_) | StepError::Text(_) => selector.suspect(peer.node, Suspicion::Refuses),
         }
@@ -385,9 +392,11 @@ impl Attempt<'_> {
     fn incomplete(mut self) -> Refusal {
         let mut failures = std::mem::take(&mut self.failures);
         let entries = self.entries;
-        let missing = |round: &Round| Vec::from_iter(self.without_quorum(&round.agreed));
+        let missing = |round: &Round| {
+            BTreeSet::from_iter(self.without_quorum(&round.checked).chain(self.without_quorum(&round.agreed)))
+        };
         let all = || entries.iter().map(|(shard, _)| **shard).collect();
-        let shards: Vec<Shard> = self.rounds.iter().map(missing).min_by_key(Vec::len).unwrap_or_else(all);
+        let shards = self.rounds.iter().map(missing).min_by_key(BTreeSet::len).unwrap_or_else(all);
         failures.sort();
         failures.dedup();
         let message = format!(
@@ -396,7 +405,7 @@ impl Attempt<'_> {
             entries.len(),
             failures.join("; ")
         );
-        let without_quorum = entries.iter().filter(|(shard, _)| shards.contains(shard));
+        let without_quorum = entries.iter().filter(|(shard, _)| shards.contains(*shard));
         let shards = without_quorum.map(|(shard, entry)| epoch_only(**shard, entry)).collect();
         Refusal { reason: Reason::Incomplete.into(), message, shards }
     }

@@ -45,7 +45,7 @@ use crate::storage::move_handlers::{handle_caught_up, handle_fence};
 use crate::storage::object_handlers::{handle_orphans, handle_repair};
 use crate::storage::read_barrier::ReadBarrier;
 use crate::storage::replication::fetcher::page_to_wire;
-use crate::storage::replication::fetchers::Fetchers;
+use crate::storage::replication::fetchers::{CatchUpError, Fetchers};
 use crate::storage::replication::snapshots::{SnapshotPurpose, Snapshots};
 use crate::storage::upload::handle_upload;
 
@@ -205,19 +205,14 @@ impl NodeService {
             refuse(Reason::Malformed, "the read barrier request lacks the caller's replica id".into())
         })?;
         let deadline = Instant::now() + READ_BARRIER_TIMEOUT;
-        let StorageParts { fetchers, store, .. } = self.parts()?;
-        let held = tokio::select! {
-            biased;
-            held = fetchers.await_caught_up(sender, &shards, &position, deadline) => held,
-            // A read-only store cannot catch up, so the sender's query needs another replica.
-            reason = store.until_read_only() => return Err(refuse(Reason::ReadOnly, reason)),
-        };
-        if !held {
-            return Err(refuse(
+        let held = self.parts()?.fetchers.await_caught_up(sender, &shards, &position, deadline).await;
+        held.map_err(|error| match error {
+            CatchUpError::ReadOnly(reason) => refuse(Reason::ReadOnly, reason),
+            CatchUpError::Timeout => refuse(
                 Reason::NotReady,
                 "read barrier timed out replicating rows from the querying replica".into(),
-            ));
-        }
+            ),
+        })?;
         // Recheck the epochs. Rows that arrived after a move's fence need not reach the new replicas, so they
         // must not be returned. Any `STALE` restarts the read (PROTOCOL, R3).
         self.admitted(request.envelope).await?;

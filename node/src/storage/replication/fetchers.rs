@@ -41,6 +41,13 @@ const CLEANUP_POLL: Duration = Duration::from_secs(1);
 /// The interval at which a group for another zone checks whether the copy from the own zone has ended.
 const LOCAL_COPY_POLL: Duration = Duration::from_millis(50);
 
+/// The reason why this store has not caught up with a peer.
+pub enum CatchUpError {
+    Timeout,
+    /// The store is read-only, for the given reason, and has failed to pull.
+    ReadOnly(String),
+}
+
 /// Another replica of some of this store's shards.
 struct Peer {
     node: NodeId,
@@ -91,7 +98,7 @@ pub struct Fetchers {
     catch_up_started: Notify,
     progress: catch_up::Progress,
     pacer: Pacer,
-    /// Incremented when a cursor advances or shard membership changes, to wake waiters.
+    /// Incremented when a cursor advances, a round fails or shard membership changes, to wake waiters.
     changes: watch::Sender<u64>,
     /// Whether the last logged state was "catching up". Used to log only transitions.
     logged_behind: AtomicBool,
@@ -138,19 +145,47 @@ impl Fetchers {
         self.pacer.want(peer, prefix.position());
     }
 
-    /// Waits until `peer`'s WAL is durably replicated up to `prefix` for `shards`. Returns false if
-    /// `deadline` passes.
+    /// Waits until `peer`'s WAL is durably replicated up to `prefix` for `shards`.
+    ///
+    /// # Errors
+    /// Fails at `deadline`, or as soon as a read-only store cannot pull, so that the query can use another replica. A store
+    /// with a full disk often can: it may lack no part, or have room for a few in its reserve.
     pub async fn await_caught_up(
         &self,
         peer: ReplicaId,
         shards: &BTreeSet<Shard>,
         prefix: &LogPrefix,
         deadline: Instant,
-    ) -> bool {
+    ) -> Result<(), CatchUpError> {
         self.request_catch_up(peer, prefix);
+        let stuck = async {
+            let reason = self.store.until_read_only().await;
+            self.until(|| self.has_failed(peer, shards)).await;
+            reason
+        };
+        tokio::select! {
+            biased;
+            held = timeout_at(deadline, self.until(|| self.is_caught_up(peer, shards, prefix))) => {
+                held.map_err(|_| CatchUpError::Timeout)
+            }
+            reason = stuck => Err(CatchUpError::ReadOnly(reason)),
+        }
+    }
+
+    async fn until(&self, condition: impl Fn() -> bool) {
         let mut changes = self.changes.subscribe();
-        let is_held = changes.wait_for(|_| self.is_caught_up(peer, shards, prefix));
-        matches!(timeout_at(deadline, is_held).await, Ok(Ok(_)))
+        // The sender lives as long as `self`.
+        let _ = changes.wait_for(|_| condition()).await;
+    }
+
+    /// Whether the latest round with `peer` has failed for any of `shards`, or this store no longer replicates.
+    fn has_failed(&self, peer: ReplicaId, shards: &BTreeSet<Shard>) -> bool {
+        let has_failed = |group: &FetchGroup| {
+            group.failed_rounds.load(Ordering::Relaxed) > 0
+                && group.shards.keys().any(|shard| shards.contains(shard))
+        };
+        self.store.lost().is_some()
+            || self.peers.read().get(&peer).is_some_and(|peer| peer.groups.iter().any(has_failed))
     }
 
     /// Whether `peer`'s WAL is durably replicated up to `prefix` for `shards`. Progress from before this
@@ -367,6 +402,7 @@ impl Fetchers {
                 }
                 Err(error) => {
                     group.failed_rounds.fetch_add(1, Ordering::Relaxed);
+                    self.changes.send_modify(|count| *count += 1);
                     if group.is_failing() {
                         self.set_behind(&group, true);
                     }
