@@ -60,11 +60,23 @@ impl Node {
         assert!(self.process.is_none(), "{} runs already", self.name);
         let mut arguments = vec!["run", "--config", self.config.to_str().unwrap()];
         arguments.extend(self.flags);
+        let faults = self.config.with_extension("faults");
+        if faults.exists() {
+            arguments.extend(["--faults", faults.to_str().unwrap()]);
+        }
         // Most tests expect only the metrics that they send.
         if !std::fs::read_to_string(&self.config).unwrap().contains("statistics:") {
             arguments.push("--set=statistics.interval=0s");
         }
         self.process = Some(Process::start_binary(&self.binary, &arguments, &self.log));
+    }
+
+    /// Enables fault injection for the node's next start. Returns the path of its control socket.
+    pub(crate) fn enable_faults(&self) -> PathBuf {
+        let control = self.config.with_extension("sock");
+        std::fs::write(self.config.with_extension("faults"), format!(r#"{{"control":{control:?}}}"#))
+            .unwrap();
+        control
     }
 
     /// Appends a top-level YAML section to the configuration for the node's next start.

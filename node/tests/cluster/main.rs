@@ -20,6 +20,7 @@ mod estimates;
 mod explain;
 mod export;
 mod faults;
+mod full_disks;
 mod golden;
 mod import;
 mod completeness;

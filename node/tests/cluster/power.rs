@@ -11,7 +11,7 @@ use crate::ports::free_ports;
 use crate::process::{Process, until};
 use crate::send::{Front, Way, logs, now};
 
-fn say(control: &std::path::Path, line: &str) -> FaultReply {
+pub(crate) fn say(control: &std::path::Path, line: &str) -> FaultReply {
     let mut stream = UnixStream::connect(control).unwrap();
     stream.write_all(format!("{line}\n").as_bytes()).unwrap();
     let mut reply = String::new();

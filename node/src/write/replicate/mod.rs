@@ -1,6 +1,7 @@
-//! Splits a request by shard and writes each shard's rows to a majority of its replicas (PROTOCOL, F1 to F3).
+//! Splits a request by shard and writes each shard's rows to a majority of its replicas (PROTOCOL, F1 to F3 and F5).
 
 mod batch_queue;
+mod failing;
 mod linger;
 mod lookup;
 mod quorum_write;
@@ -28,6 +29,7 @@ use crate::cluster_view::{ClusterView, TombstonePin};
 use crate::peers::connections::Peers;
 use crate::storage::service::StorageParts;
 use batch_queue::BatchQueues;
+use failing::FailingReplicas;
 use replica_client::ReplicaClient;
 
 /// Writes each request to a quorum of its shards' replicas. This is the last step of a front node's write
@@ -127,6 +129,7 @@ impl Replicator {
             local,
             local_client: OnceLock::new(),
             remote: Mutex::default(),
+            failing: Mutex::default(),
             batch_bytes_max,
             credit_bytes: replica_client::credit_bytes(ingest_bytes),
         };
@@ -199,6 +202,7 @@ struct ReplicaClients {
     local: Arc<OnceLock<StorageParts>>,
     local_client: OnceLock<ReplicaClient>,
     remote: Mutex<BTreeMap<NodeId, (String, ReplicaClient)>>,
+    failing: Mutex<FailingReplicas>,
     batch_bytes_max: usize,
     credit_bytes: usize,
 }

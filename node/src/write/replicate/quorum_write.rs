@@ -11,6 +11,7 @@ use oteld_columnar::batch::{Batch, PartRows, WriteRows};
 use oteld_columnar::model::{Shard, Signal};
 use oteld_env::Backoff;
 use oteld_rpc::node::part_reply::Outcome;
+use oteld_rpc::node::refusal::Reason;
 use oteld_rpc::node::{AppendReply, Envelope, PartReply};
 use oteld_types::{Epoch, ReplicaId};
 use tokio::sync::oneshot;
@@ -32,9 +33,9 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration:
 /// Timeout for one round of appends, after which unresponsive replicas are retried.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a batch is retried while a majority of replicas is unreachable; long enough for a restart. The
-/// client then gets a retryable error, which is more informative than a timeout.
-const UNREACHABLE_MAX: Duration = Duration::from_secs(2);
+/// How long a batch is retried while a majority of replicas is unreachable or read-only; long enough for a restart, or for a
+/// flush that frees space. The client then gets a retryable error, which is more informative than a timeout.
+const OUTAGE_MAX: Duration = Duration::from_secs(2);
 
 /// A batch that is being written, and the requests in it.
 pub(super) struct QuorumWrite<'a> {
@@ -93,6 +94,8 @@ struct Round {
     failures: BTreeMap<ReplicaId, String>,
     /// Replicas that could not be connected to.
     unreachable: BTreeSet<ReplicaId>,
+    /// Replicas that refused the batch, and have been read-only for [`OUTAGE_MAX`].
+    read_only: BTreeSet<ReplicaId>,
     /// Whether the round timed out before all replicas responded.
     timed_out: bool,
     /// Whether a replica lacks shard configurations, which the next round must then include.
@@ -160,10 +163,9 @@ impl<'a> QuorumWrite<'a> {
             with_entries = round.need_entries;
             let newer = self.adopt_newer();
 
-            // Fail before the deadline if a quorum stays unreachable, so that the client can try another
-            // front.
-            let hopeless = self.is_unreachable(&round) && self.begun.elapsed() >= UNREACHABLE_MAX;
-            if hopeless || Instant::now() + backoff.peek() >= self.deadline {
+            // Fail before the deadline if a quorum stays out of reach, so that the client can try another
+            // front, and a rule can send its alerts.
+            if self.is_hopeless(&round) || Instant::now() + backoff.peek() >= self.deadline {
                 return self.give_up(&problem);
             }
 
@@ -191,43 +193,55 @@ impl<'a> QuorumWrite<'a> {
         // A request that is still awaited afterwards held its pin meanwhile, so it has applied this revision (PROTOCOL, D8).
         let tombstone_revision = Some(self.replicas.view.oldest_tombstone_revision());
         self.drop_completed();
-        let mut sends: FuturesUnordered<_> = self
-            .members()
-            .into_values()
-            .map(|member| {
-                let envelope = Envelope { tombstone_revision, ..self.envelope(member, with_entries) };
-                let batch = self.outgoing.clone();
-                let client = self.replicas.to(member);
-                async move {
-                    let reply = match client {
-                        Some(client) => client.append(envelope, batch).await,
-                        None => Err(ReplicaError::Unreachable("the replica's address is unknown".to_owned())),
-                    };
-                    (member.replica, reply)
-                }
-            })
-            .collect();
+
+        // The blockers get the batch first, and the other replicas only once it can reach a quorum (PROTOCOL, F5).
+        let mut blockers = self.blockers();
+        let mut sends = FuturesUnordered::new();
+        let mut withheld = Vec::new();
+        let mut awaited = BTreeSet::new();
+        for (replica, member) in self.members() {
+            let envelope = Envelope { tombstone_revision, ..self.envelope(member, with_entries) };
+            let batch = self.outgoing.clone();
+            let client = self.replicas.to(member);
+            let send = async move {
+                let reply = match client {
+                    Some(client) => client.append(envelope, batch).await,
+                    None => Err(ReplicaError::Unreachable("the replica's address is unknown".to_owned())),
+                };
+                (replica, reply)
+            };
+            if blockers.is_empty() || blockers.contains(&replica) {
+                awaited.insert(replica);
+                sends.push(send);
+            } else {
+                withheld.push(send);
+            }
+        }
 
         // Do not wait for the slowest replica. If it misses the batch, it pulls the parts from its peers.
         let round_end = self.deadline.min(Instant::now() + ROUND_TIMEOUT);
         let mut round = Round::default();
         while self.requests.iter().any(|request| request.done.is_some()) {
-            match timeout_at(round_end, sends.next()).await {
-                Ok(Some((replica, Ok(reply)))) => self.count(replica, reply, &mut round),
-                Ok(Some((replica, Err(error)))) => {
-                    if matches!(error, ReplicaError::Unreachable(_)) {
-                        round.unreachable.insert(replica);
-                    }
-                    round.failures.insert(replica, error.to_string());
-                }
-                Ok(None) => break,
-                Err(_) => {
-                    round.timed_out = true;
-                    break;
-                }
+            let Ok(next) = timeout_at(round_end, sends.next()).await else {
+                round.timed_out = true;
+                awaited.iter().for_each(|replica| self.replicas.failing.lock().record_failure(*replica));
+                break;
+            };
+            let Some((replica, reply)) = next else { break };
+            awaited.remove(&replica);
+            let Some(parts) = self.accepted_parts(replica, reply, &mut round) else { continue };
+            self.count(replica, &parts, &mut round);
+            if blockers.remove(&replica) && self.is_possible_without(&blockers) {
+                sends.extend(std::mem::take(&mut withheld));
             }
         }
         round
+    }
+
+    /// Returns the failing replicas that prevent a quorum of a shard in the batch, if one of them is read-only.
+    fn blockers(&self) -> BTreeSet<ReplicaId> {
+        let failing = self.replicas.failing.lock();
+        self.parts.iter().filter_map(|part| failing.blockers(part.tally.entry())).flatten().collect()
     }
 
     /// The replicas of all shards in the batch that have not reached a quorum yet.
@@ -249,15 +263,45 @@ impl<'a> QuorumWrite<'a> {
         envelope(cluster, None, member.replica, shards)
     }
 
-    fn count(&mut self, replica: ReplicaId, reply: AppendReply, round: &mut Round) {
-        if let Some(refusal) = reply.refusal {
-            round.failures.insert(replica, refusal.message);
-            return;
-        }
+    /// Records the state of the replica that a reply shows. Returns the outcomes of the parts, unless the whole append failed.
+    fn accepted_parts(
+        &self,
+        replica: ReplicaId,
+        reply: Result<AppendReply, ReplicaError>,
+        round: &mut Round,
+    ) -> Option<Vec<PartReply>> {
+        let mut failing = self.replicas.failing.lock();
+        let message = match reply {
+            Ok(AppendReply { refusal: None, parts, .. }) => {
+                if parts.iter().any(|part| part.outcome() == Outcome::Acknowledged && !part.was_there) {
+                    failing.record_success(replica);
+                }
+                return Some(parts);
+            }
+            Ok(AppendReply { refusal: Some(refusal), .. }) => {
+                if refusal.reason() == Reason::ReadOnly
+                    && failing.record_read_only(replica, Instant::now()) >= OUTAGE_MAX
+                {
+                    round.read_only.insert(replica);
+                }
+                refusal.message
+            }
+            Err(error) => {
+                if matches!(error, ReplicaError::Unreachable(_)) {
+                    round.unreachable.insert(replica);
+                }
+                error.to_string()
+            }
+        };
+        failing.record_failure(replica);
+        round.failures.insert(replica, message);
+        None
+    }
 
+    fn count(&mut self, replica: ReplicaId, parts: &[PartReply], round: &mut Round) {
         // Replies are positional: they follow the order of the parts in the batch.
         let mut problem = None;
-        for (index, part) in reply.parts.iter().enumerate().take(self.parts.len()) {
+        for (index, part) in parts.iter().enumerate().take(self.parts.len()) {
             match part.outcome() {
                 Outcome::Acknowledged => self.acknowledge(index, part, replica),
                 Outcome::Conflict => {
@@ -356,10 +400,14 @@ impl<'a> QuorumWrite<'a> {
         newer
     }
 
-    /// Whether the unreachable replicas make a quorum impossible for any shard in the batch.
-    fn is_unreachable(&self, round: &Round) -> bool {
-        let possible = |part: &OpenPart| part.tally.entry().quorum().is_possible_without(&round.unreachable);
-        !self.parts.iter().all(possible)
+    /// Whether lasting failures make a quorum impossible for any shard in the batch.
+    fn is_hopeless(&self, round: &Round) -> bool {
+        let unreachable = round.unreachable.iter().filter(|_| self.begun.elapsed() >= OUTAGE_MAX);
+        !self.is_possible_without(&round.read_only.iter().chain(unreachable).copied().collect())
+    }
+
+    fn is_possible_without(&self, replicas: &BTreeSet<ReplicaId>) -> bool {
+        self.parts.iter().all(|part| part.tally.entry().quorum().is_possible_without(replicas))
     }
 
     fn problem(&self, round: &Round) -> QuorumFailure {
