@@ -84,7 +84,7 @@ pub enum MetaLog {
 /// Intervals and timeouts of the metadata Raft group.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Raft heartbeat interval. A follower must persist an append within this time.
+    /// Raft heartbeat interval. A follower must persist an append within this time, plus that of its transfer.
     pub heartbeat: Duration,
     /// The shortest election timeout; the longest is twice that.
     pub election: Duration,

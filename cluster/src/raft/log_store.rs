@@ -13,6 +13,7 @@ use oteld_env::Tasks;
 use serde::de::DeserializeOwned;
 
 use super::format::{Entry, LogId, Vote, to_msgpack};
+use super::network::PAYLOAD_BYTES_MAX;
 use super::{BackendError, Change, LogBackend, Types, VoteFile};
 
 pub(super) const VOTE: &str = "vote";
@@ -92,6 +93,24 @@ impl RaftLogReader<Types> for LogStore {
         self.blocking(move |backend| {
             let entries = backend.read(start..end)?;
             entries.iter().map(|(index, bytes)| entry(*index, bytes).map(Into::into)).collect()
+        })
+        .await
+    }
+
+    /// Reads the entries of one replication request: at least one, and otherwise up to [`PAYLOAD_BYTES_MAX`].
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<EntryOf<Types>>> {
+        self.blocking(move |backend| {
+            let mut entries: Vec<EntryOf<Types>> = Vec::new();
+            let mut total_bytes = 0;
+            for index in start..end {
+                let Some((_, bytes)) = backend.read(index..index + 1)?.pop() else { break };
+                total_bytes += bytes.len();
+                if total_bytes > PAYLOAD_BYTES_MAX && !entries.is_empty() {
+                    break;
+                }
+                entries.push(entry(index, &bytes)?.into());
+            }
+            Ok(entries)
         })
         .await
     }

@@ -1,6 +1,7 @@
 //! Connections to members, and Raft's RPCs over them.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,19 +33,36 @@ use crate::membership::{Founder, MetaNode};
 /// Maximum size of a meta RPC message. It must fit the entire cluster metadata.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
+/// Maximum size of the log entries or the snapshot chunk in one Raft request. A single entry may be larger.
+pub(super) const PAYLOAD_BYTES_MAX: usize = 256 << 10;
+/// The slowest link on which a member catches up: 1 Mbit/s. The timeout of a request grows with its size at this rate.
+const BYTES_PER_SECOND_MIN: f64 = 125e3;
+/// Raft requests of this size use [`Lane::Bulk`].
+const BULK_BYTES_MIN: usize = 64 << 10;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// HTTP/2 keep-alive interval and timeout. An unresponsive connection with a call in progress is closed after twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
+/// The keep-alive timeout of [`Lane::Bulk`], whose pings can wait behind a flow control window of 1 MiB.
+const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff before retrying an unreachable member.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// Pool of lazily connected gRPC channels to meta members, one per address. Cheap to clone.
+/// One of the two connections to a member. Heartbeats that waited behind a large request would make the member start an
+/// election, which aborts that request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Control,
+    Bulk,
+}
+
+/// Pool of lazily connected gRPC channels to meta members, one per address and lane. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Channels {
     net: Net,
     tls: Option<PeerTls>,
     addresses: Arc<Addresses>,
-    open: Arc<Mutex<BTreeMap<String, EditionChannel>>>,
+    open: Arc<Mutex<BTreeMap<(String, Lane), EditionChannel>>>,
 }
 
 impl Channels {
@@ -61,13 +79,18 @@ impl Channels {
         &self,
         address: &str,
     ) -> Result<MetaClient<EditionChannel>, tonic::transport::Error> {
-        let mut open = self.open.lock();
-        let channel = match open.get(address) {
-            Some(channel) => channel.clone(),
-            None => {
-                let channel = EditionChannel::new(self.connect(address)?, address);
-                open.insert(address.to_owned(), channel.clone());
-                channel
+        self.client_on(address, Lane::Control)
+    }
+
+    fn client_on(
+        &self,
+        address: &str,
+        lane: Lane,
+    ) -> Result<MetaClient<EditionChannel>, tonic::transport::Error> {
+        let channel = match self.open.lock().entry((address.to_owned(), lane)) {
+            Entry::Occupied(open) => open.get().clone(),
+            Entry::Vacant(place) => {
+                place.insert(EditionChannel::new(self.connect(address, lane)?, address)).clone()
             }
         };
         Ok(MetaClient::new(channel)
@@ -75,7 +98,7 @@ impl Channels {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    fn connect(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+    fn connect(&self, address: &str, lane: Lane) -> Result<Channel, tonic::transport::Error> {
         let dialer = Arc::new(Dialer::new(self.net, self.tls.clone(), address, CONNECT_TIMEOUT));
         let connector = tower::service_fn(move |_: Uri| {
             let dialer = dialer.clone();
@@ -83,7 +106,7 @@ impl Channels {
         });
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE);
+            .keep_alive_timeout(if lane == Lane::Bulk { BULK_KEEP_ALIVE_TIMEOUT } else { KEEP_ALIVE });
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 }
@@ -96,22 +119,26 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Sends one request. openraft leaves its timeout to the transport.
+    /// Sends one request. openraft leaves its timeout to the transport, and ignores the size of the request.
     async fn call<T: DeserializeOwned>(
         &self,
         call: RaftCall,
         request: impl Serialize + Send,
         option: &RPCOption,
     ) -> Result<T, RPCError<Types>> {
+        let packed = to_msgpack(&request);
+        let lane = if packed.len() >= BULK_BYTES_MIN { Lane::Bulk } else { Lane::Control };
+        let timeout = option.hard_ttl() + Duration::from_secs_f64(packed.len() as f64 / BYTES_PER_SECOND_MIN);
         let attempt = self.channels.addresses.attempt(self.target, &self.node);
-        let mut client = self.channels.client(&attempt.address).map_err(|error| Unreachable::new(&error))?;
+        let mut client =
+            self.channels.client_on(&attempt.address, lane).map_err(|error| Unreachable::new(&error))?;
         let request = RaftRequest {
             call: call.into(),
             target: self.target.0,
             target_incarnation: Bytes::copy_from_slice(&self.node.incarnation.0.to_be_bytes()),
-            packed: to_msgpack(&request).into(),
+            packed: packed.into(),
         };
-        let reply = tokio::time::timeout(option.hard_ttl(), client.raft(request))
+        let reply = tokio::time::timeout(timeout, client.raft(request))
             .await
             .map_err(|elapsed| NetworkError::new(&elapsed))?
             .map_err(|status| Unreachable::new(&status))?;

@@ -3,15 +3,13 @@
 use thiserror::Error;
 
 use super::format::{LogId, Snapshot, SnapshotChunk, Vote};
-
-/// Size of the snapshot chunk sent in one RPC.
-const CHUNK_BYTES: usize = 1 << 20;
+use super::network::PAYLOAD_BYTES_MAX;
 
 /// Returns the chunks in which the leader with `vote` sends `snapshot`: at least one.
 pub(super) fn chunks(vote: Vote, snapshot: Snapshot) -> impl Iterator<Item = SnapshotChunk> {
     let Snapshot { meta, state } = snapshot;
-    (0..state.len().max(1)).step_by(CHUNK_BYTES).map(move |start| {
-        let end = state.len().min(start + CHUNK_BYTES);
+    (0..state.len().max(1)).step_by(PAYLOAD_BYTES_MAX).map(move |start| {
+        let end = state.len().min(start + PAYLOAD_BYTES_MAX);
         let data = state[start..end].to_vec();
         SnapshotChunk { vote, meta: meta.clone(), offset: start as u64, data, done: end == state.len() }
     })
@@ -75,7 +73,7 @@ mod tests {
     #[test]
     fn snapshots_of_any_size_arrive_whole() {
         let mut incoming = IncomingSnapshot::default();
-        for length in [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 2 * CHUNK_BYTES + 7] {
+        for length in [0, 1, PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX + 1, 2 * PAYLOAD_BYTES_MAX + 7] {
             let state: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             let sent = chunks(vote(1), snapshot(9, state.clone()));
             let received: Vec<Snapshot> = sent.filter_map(|chunk| incoming.receive(chunk).unwrap()).collect();

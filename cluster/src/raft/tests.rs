@@ -100,6 +100,26 @@ async fn a_snapshot_that_is_built_late_does_not_replace_a_newer_one() {
     assert_eq!(reopened.applied_state().await.expect("reads").0, newer.meta.last_log_id);
 }
 
+#[tokio::test]
+async fn a_replication_request_has_a_limited_size() {
+    use openraft::RaftLogReader;
+    use openraft::entry::RaftEntry;
+    use openraft::type_config::alias::EntryOf;
+
+    let backend = std::sync::Arc::new(SimulatedLog::new());
+    let (_dir, mut log, _) = stores(|_| backend.clone()).await.expect("opens");
+    for (index, kibibytes) in (0..).zip([100, 100, 100, 900, 1, 1]) {
+        let to = Some("x".repeat(kibibytes << 10));
+        let command = crate::command::Command::SetSetting { name: "x".to_owned(), expect: None, to };
+        let entry =
+            EntryOf::<Types>::new_normal(openraft::testing::log_id::<Types>(1, MetaId(1), index), command);
+        backend.write(vec![Change::Put(index, to_msgpack(&format::Entry::from(entry)))]).expect("writes");
+    }
+    for (start, count) in [(0, 2), (2, 1), (3, 1), (4, 2)] {
+        assert_eq!(log.limited_get_log_entries(start, 6).await.expect("reads").len(), count, "from {start}");
+    }
+}
+
 fn entries(range: std::ops::Range<u64>, length: usize) -> Vec<Change> {
     range.map(|index| Change::Put(index, vec![index as u8; length])).collect()
 }
