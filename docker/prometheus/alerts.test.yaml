@@ -70,6 +70,26 @@ tests:
           - { labels: '{alertname="OteldNodeSlow", node="s2"}', value: 1 }
           - { labels: '{alertname="OteldClockSkewed", node="s3"}', value: 1 }
 
+  - name: An old backlog and a lagging meta member are named, and passing ones are not
+    interval: 1m
+    input_series:
+      - series: oteld_meta_has_leader{job="oteld", instance="a"}
+        values: 1x60
+      - series: oteld_store_backlog_age_seconds{job="oteld", instance="a", work="tiering"}
+        values: 0+60x60
+      - series: oteld_store_backlog_age_seconds{job="oteld", instance="a", work="compaction"}
+        values: 600x60
+      - series: oteld_meta_member_lag_seconds{job="oteld", instance="a", node="s2"}
+        values: 0x37 60 120 180 0x19
+      - series: oteld_meta_member_lag_seconds{job="oteld", instance="a", node="s3"}
+        values: 0+60x60
+    promql_expr_test:
+      - expr: count by (alertname, node, work) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="OteldBacklogOld", work="tiering"}', value: 1 }
+          - { labels: '{alertname="OteldMetaMemberLagging", node="s3"}', value: 1 }
+
   - name: A healthy cluster does not mask the lost majority of another
     interval: 1m
     input_series:

@@ -49,7 +49,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Writes to {{ $value }} shards of {{ $labels.job }} fail, and their queries are partial.
+          summary: Writes to {{ $value }} shards of {{ $labels.job }} fail, and their queries may be partial.
           runbook_url: docs/runbooks/lost-shard-quorum.md
       - alert: OteldShardsUnderReplicated
         expr: max by (job) (oteld_cluster_shards_under_replicated) > 0
@@ -74,6 +74,13 @@ groups:
         annotations:
           summary: The meta group of {{ $labels.job }} has no leader, so repairs are blocked.
           runbook_url: docs/runbooks/lost-meta-group.md
+      - alert: OteldMetaMemberLagging
+        expr: max by (job, node) (oteld_meta_member_lag_seconds) >= 30
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Meta member {{ $labels.node }} of {{ $labels.job }} lags, so another failure can block repairs.
+          runbook_url: docs/runbooks/unhealthy-cluster.md#lagging-meta-member
       # A restarting node reports term 0 at first, so use the node with the fewest changes.
       - alert: OteldFrequentElections
         expr: min by (job) (changes(oteld_meta_term[1h])) > 5
@@ -200,6 +207,13 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} cannot flush, compact or tier.
           runbook_url: docs/runbooks/background-failures.md
+      - alert: OteldBacklogOld
+        expr: max by (job, instance, work) (oteld_store_backlog_age_seconds) >= 1800
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.instance }} is over 30 minutes behind with {{ $labels.work }}.
+          runbook_url: docs/runbooks/background-failures.md#backlogs
       - alert: OteldRollupsFailing
         expr: sum by (job) (rate(oteld_rollups_failures_total[15m])) > 0
         for: 1h

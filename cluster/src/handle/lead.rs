@@ -61,6 +61,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
             watch = LeaderState::default();
             continue;
         }
+        record_log_growth(&inner, &member);
         match step(&inner, &member, &mut watch).await {
             Ok(false) => {}
             Ok(true) => idle = Duration::ZERO,
@@ -70,6 +71,12 @@ pub(super) async fn run(inner: Arc<Inner>) {
             }
         }
     }
+}
+
+fn record_log_growth(inner: &Inner, member: &Member) {
+    let metrics = member.metrics();
+    let metrics = metrics.borrow_watched();
+    inner.log_growth.lock().record(metrics.current_term, metrics.last_log_index.unwrap_or(0), Instant::now());
 }
 
 /// Runs one iteration of the leader loop. Returns whether it proposed a change.

@@ -10,6 +10,7 @@ mod compatibility;
 mod directory;
 mod expire;
 mod follow;
+mod lag;
 mod lead;
 mod options;
 mod patch;
@@ -120,6 +121,8 @@ struct Inner {
     leader: Mutex<Option<String>>,
     /// Latest heartbeat from each node, by node name. Only meaningful on the leader.
     heartbeats: Mutex<BTreeMap<String, Heartbeat>>,
+    /// Only meaningful on the leader.
+    log_growth: Mutex<lag::LogGrowth>,
     /// The reason why deletion of expired data is paused, if it is. Only meaningful on the Raft leader.
     retention_waits: Mutex<Option<String>>,
     /// Cache of the last incremental metadata update sent to subscribed nodes.
@@ -206,6 +209,7 @@ impl MetaHandle {
             prepared_recovery: tokio::sync::Mutex::default(),
             leader: Mutex::new(None),
             heartbeats: Mutex::new(BTreeMap::new()),
+            log_growth: Mutex::default(),
             retention_waits: Mutex::new(None),
             patches: Arc::default(),
             process: env.random.next_u64().max(1),

@@ -46,18 +46,20 @@ pub struct MemberStatus {
     pub role: String,
     /// Highest Raft log index known to be replicated to the member.
     pub matched_index: Option<u64>,
+    /// For how many milliseconds the leader has had an entry that the member lacks.
+    pub lag_ms: u64,
 }
 
 impl From<StatusReply> for Status {
     fn from(reply: StatusReply) -> Self {
         let some = |id: u64| (id != 0).then_some(MetaId(id));
         let member = |message: MemberMessage| {
-            let MemberMessage { member, role, matched_index } = message;
+            let MemberMessage { member, role, matched_index, lag_millis } = message;
             let member = member.unwrap_or_default();
             let id = MetaId(member.id);
             let name = member.name;
             let address = member.address;
-            MemberStatus { id, name, address, role, matched_index }
+            MemberStatus { id, name, address, role, matched_index, lag_ms: lag_millis }
         };
         Status {
             member: some(reply.member),
@@ -79,6 +81,7 @@ pub(super) fn message(inner: &Inner) -> StatusReply {
     let Some(member) = inner.member() else { return StatusReply::default() };
     let metrics = member.metrics().borrow_watched().clone();
     let leads = member.is_leader();
+    let now = Instant::now();
     let status = |(id, (node, voter))| {
         let role = match (metrics.current_leader == Some(id), voter) {
             (true, _) => "leader",
@@ -88,9 +91,15 @@ pub(super) fn message(inner: &Inner) -> StatusReply {
         let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&id).copied().flatten());
         let own = (id == member.id).then_some(metrics.last_log_index).flatten();
         let matched_index = own.or(matched.map(|log_id| log_id.index));
-        MemberMessage { member: Some(member_message(id, node, voter)), role: role.to_owned(), matched_index }
+        let lag = inner.log_growth.lock().lag(metrics.current_term, matched_index, now);
+        let lag_millis = if leads { lag.as_millis() as u64 } else { 0 };
+        MemberMessage {
+            member: Some(member_message(id, node, voter)),
+            role: role.to_owned(),
+            matched_index,
+            lag_millis,
+        }
     };
-    let now = Instant::now();
     let age = |(name, heard): (&String, &Heartbeat)| NodeHeartbeat {
         name: name.clone(),
         age_millis: now.saturating_duration_since(heard.at).as_millis() as u64,

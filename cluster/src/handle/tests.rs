@@ -26,6 +26,7 @@ mod recovery;
 mod duplicate_name;
 mod edition;
 mod membership;
+mod slow_link;
 mod watch;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);

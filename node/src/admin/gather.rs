@@ -31,6 +31,8 @@ impl Gatherer {
         let (own, clock_offsets_ms): (BTreeMap<NodeId, OwnStatus>, _) = answers.into_iter().flatten().unzip();
         let heartbeats = meta.iter().flat_map(|status| status.heartbeats.iter().cloned()).collect();
         let retention_waits = meta.as_ref().and_then(|status| status.retention_waits.clone());
+        let members = meta.iter().flat_map(|status| &status.members);
+        let meta_lags_ms = members.map(|member| (member.name.clone(), member.lag_ms)).collect();
         let mut meta = meta_status(&state, meta.as_ref());
         let is_gone = |name: &str| match state.node_by_name(name) {
             Some((id, _)) => !own.contains_key(&id),
@@ -44,6 +46,7 @@ impl Gatherer {
         let unreachable = self.unreachable.borrow().clone();
         ClusterReport {
             meta,
+            meta_lags_ms,
             state: (*state).clone(),
             own,
             heartbeats,

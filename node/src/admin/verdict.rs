@@ -12,7 +12,7 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
-use super::{forecast, membership, outliers, widths};
+use super::{backlogs, forecast, membership, outliers, widths, zones};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
 
@@ -30,6 +30,8 @@ pub struct ClusterReport {
     /// By how many milliseconds each responding node's clock was ahead of the local one.
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     pub meta: MetaStatus,
+    /// For how many milliseconds each meta member has lacked a change of the leader, by name.
+    pub meta_lags_ms: BTreeMap<String, u64>,
     /// Reason why retention enforcement is suspended, if it is.
     pub retention_waits: Option<String>,
     /// Nodes that the local failure detector considers unreachable.
@@ -92,6 +94,8 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
             gathered.state.notices().map(super::notices::describe).collect(),
             membership::notes(gathered),
             outliers::notes(gathered),
+            backlogs::notes(gathered),
+            zones::notes(gathered),
             disk_notes(&nodes),
             widths::notes(gathered),
         ]
@@ -337,6 +341,7 @@ fn assess_health(gathered: &ClusterReport, under_replicated: u32) -> (Verdict, V
         bad.push(format!("the meta group has no leader: topology changes are blocked{goes_on}"));
     }
     bad.extend(membership::meta_problems(gathered));
+    bad.extend(backlogs::problems(gathered));
     bad.extend(membership::object_store_mismatch(gathered));
     if under_replicated > 0 {
         bad.push(format!("{under_replicated} of {} shards are under-replicated", state.shards.len()));

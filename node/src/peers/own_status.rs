@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use oteld_api::admin::access::{DiscardCount, TenantUsage};
-use oteld_store::{ErasureStatus, SegmentUsage};
+use oteld_store::{Backlog, ErasureStatus, SegmentUsage};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal, Window};
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +42,8 @@ pub struct OwnStatus {
     pub lost: Option<String>,
     /// Operator warnings about limits reached and faults tolerated, each with a remedy.
     pub problems: Vec<String>,
+    /// The backlogs of the store, by the name of their work, so that a later release can add kinds.
+    pub backlogs: BTreeMap<String, Backlog>,
     /// The node's `ingest.clock_skew_max` setting, in milliseconds.
     pub future_max_ms: u64,
     /// The latest event-time window for which the node's store has rows.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use oteld_api::admin::{MetaRole, NodeState, ShardTotals, Verdict};
 use parking_lot::Mutex;
 
+use crate::admin::backlogs::meta_lags_ms;
 use crate::admin::backup::last_backup_unix_seconds;
 use crate::admin::outliers::{clock_offsets_ms, slow_nodes};
 use crate::admin::verdict::{ClusterReport, cluster_status};
@@ -41,6 +42,8 @@ struct NodeSummary {
     name: String,
     is_slow: bool,
     clock_offset_ms: i64,
+    /// `None` without the meta role.
+    meta_lag_ms: Option<u64>,
 }
 
 impl Summary {
@@ -52,9 +55,16 @@ impl Summary {
         let has_majority = 2 * reachable.count() > meta.voters().count();
         let leader = meta.leader.as_deref().filter(|_| has_majority);
         let slow = slow_nodes(report);
+        let lags_ms = meta_lags_ms(report);
         let node = |(id, clock_offset_ms)| {
-            let name = report.state.nodes.get(&id)?.name.clone();
-            Some(NodeSummary { name, is_slow: slow.contains(&id), clock_offset_ms })
+            let node = report.state.nodes.get(&id)?;
+            let meta_lag_ms = node.roles.meta.then(|| lags_ms.get(&*node.name).copied().unwrap_or(0));
+            Some(NodeSummary {
+                name: node.name.clone(),
+                is_slow: slow.contains(&id),
+                clock_offset_ms,
+                meta_lag_ms,
+            })
         };
         Summary {
             verdict: Some(status.verdict),
@@ -76,7 +86,12 @@ impl Summary {
 impl ClusterMetrics {
     /// Starts with the local node, because OTLP export knows only the metrics that exist at startup.
     pub(super) fn new(own_name: &str) -> Self {
-        let own = NodeSummary { name: own_name.to_owned(), is_slow: false, clock_offset_ms: 0 };
+        let own = NodeSummary {
+            name: own_name.to_owned(),
+            is_slow: false,
+            clock_offset_ms: 0,
+            meta_lag_ms: Some(0),
+        };
         ClusterMetrics(Arc::new(Mutex::new(Summary { nodes: vec![own], ..Summary::default() })))
     }
 
@@ -167,5 +182,10 @@ fn append_nodes(nodes: &[NodeSummary], metrics: &mut Vec<Metric>) {
         let help = "Time by which a node's clock is ahead of the median of all nodes.";
         let metric = Metric::gauge("oteld.cluster.node_clock_offset", "s", help, 0);
         metrics.push(Metric { value: node.clock_offset_ms as f64 / 1e3, ..metric }.with("node", &node.name));
+    }
+    for node in nodes {
+        let help = "Time for which a meta member has lacked a change of the leader.";
+        let metric = |lag_ms: u64| Metric::gauge("oteld.meta.member_lag", "s", help, lag_ms / 1000);
+        metrics.extend(node.meta_lag_ms.map(|lag_ms| metric(lag_ms).with("node", &node.name)));
     }
 }

@@ -237,6 +237,9 @@ impl Inner {
             read_only: store.as_ref().and_then(|status| status.read_only.clone()),
             lost: self.store.as_ref().and_then(Store::lost),
             problems: self.problems(store.as_ref()),
+            backlogs: (store.iter().flat_map(|status| &status.backlogs))
+                .map(|(work, backlog)| (work.name().to_owned(), *backlog))
+                .collect(),
             future_max_ms: self.config.ingest.clock_skew_max.as_millis() as u64,
             newest_window: store.as_ref().and_then(|status| status.newest_window),
             oldest_unflushed: store
