@@ -190,6 +190,21 @@ async fn the_exit_status_of_cluster_status_is_the_verdict() {
 }
 
 #[tokio::test]
+async fn a_closed_pipe_does_not_change_the_exit_status() {
+    let endpoint = serve(Verdict::Degraded).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    for (line, code) in [("cluster status", 1), ("completions bash", 0), ("backup missing --list", 2)] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_otelctl"));
+        command.args(line.split(' ')).env("OTELCTL_ENDPOINT", &endpoint).current_dir(&dir);
+        command.stdout(writer.try_clone().expect("a second descriptor")).stderr(writer);
+        let ended = tokio::task::spawn_blocking(move || command.status()).await.expect("no panic");
+        assert_eq!(ended.expect("otelctl starts").code(), Some(code), "{line}");
+    }
+}
+
+#[tokio::test]
 async fn cluster_status_summarizes_causes_and_locations() {
     let output = otelctl(&serve(Verdict::Degraded).await, &["cluster", "status"]).await;
     let screen = text(&output.stdout);

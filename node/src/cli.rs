@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,6 +20,7 @@ use crate::config::{self, Config};
 use crate::dev::{self, DevOptions};
 use crate::faults::Faults;
 use crate::inspect;
+use crate::output::{print_error, print_stdout};
 use crate::server::{Node, health};
 use crate::signals::Signals;
 use crate::telemetry;
@@ -130,7 +130,7 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
             Command::Health(options) => check_health(&options, signals).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
                 let text = inspect::describe(&Env::real(), file)?;
-                Ok(writeln!(std::io::stdout(), "{text}")?)
+                Ok(print_stdout(&format!("{text}\n"))?)
             }),
         }
     });
@@ -152,7 +152,7 @@ fn select_mutant() -> anyhow::Result<()> {
 
 /// Prints only the outermost error, because each message includes its cause.
 fn fail(error: &dyn Display) -> ExitCode {
-    eprintln!("oteld: {error}");
+    print_error(error);
     ExitCode::FAILURE
 }
 
@@ -184,7 +184,7 @@ fn check_config(env: &Env, options: RunOptions) -> anyhow::Result<()> {
     if config.tls.is_enabled() {
         Tls::load(env, &config.tls)?;
     }
-    Ok(writeln!(std::io::stdout(), "the configuration of {} is valid", config.node.name)?)
+    Ok(print_stdout(&format!("the configuration of {} is valid\n", config.node.name))?)
 }
 
 async fn run(options: RunOptions, open_cache: OpenBlockCache, mut signals: Signals) -> anyhow::Result<()> {

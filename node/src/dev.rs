@@ -1,7 +1,6 @@
 //! `oteld dev`: runs a whole cluster in one process, using the same code, sockets and RPCs as a real
 //! deployment.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use crate::config::{
     check_origin,
 };
 use crate::demo::Demo;
+use crate::output;
 use crate::server::{Node, StartError};
 use crate::signals::Signals;
 use crate::telemetry::{self, TelemetryError};
@@ -396,7 +396,7 @@ Read it back:
     )
 }
 
-/// Prints to standard output, ignoring errors such as a closed pipe.
+/// Prints to standard output, ignoring errors: the cluster works without its banner.
 fn print_stdout(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = output::print_stdout(text);
 }

@@ -1,7 +1,11 @@
 //! The oteld node: fronts, storage nodes and meta members in one binary.
 
+// These macros panic on a closed pipe; see the module `output`.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod config;
 pub mod faults;
+pub mod output;
 pub mod signals;
 pub mod tls;
 pub mod telemetry;

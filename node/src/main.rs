@@ -29,7 +29,9 @@ const EAGER_PURGE_BELOW: u64 = 2 << 30;
 fn main() -> std::process::ExitCode {
     let is_small = oteld_env::machine::memory_bytes() < EAGER_PURGE_BELOW;
     if let Err(error) = set_dirty_decay(if is_small { 0 } else { DIRTY_DECAY_MS }) {
-        eprintln!("oteld: cannot configure the allocator, so large requests may exhaust the memory: {error}");
+        oteld::output::print_error(format_args!(
+            "cannot configure the allocator, so large requests may exhaust the memory: {error}"
+        ));
     }
     oteld::cli::main(oteld_cache::open)
 }

@@ -181,6 +181,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
         &[
             ("config", ""),
             ("faults", ""),
+            ("output", ""),
             ("signals", ""),
             ("tls", "config"),
             ("telemetry", "config tls tenancy"),
@@ -219,9 +220,9 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
                 "config tls telemetry lease cluster_view readiness peers rejection auth quota storage metadata_sync write read jobs derived moves gatherer admin deletion usage doctor edit alerting mcp console",
             ),
             ("demo", "config telemetry gatherer edit"),
-            ("dev", "config signals telemetry server demo"),
+            ("dev", "config output signals telemetry server demo"),
             ("inspect", ""),
-            ("cli", "config faults signals tls telemetry server dev inspect"),
+            ("cli", "config faults output signals tls telemetry server dev inspect"),
         ],
     ),
     (

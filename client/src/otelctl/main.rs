@@ -2,6 +2,9 @@
 //!
 //! Each module imports only those that are declared after it.
 
+// The standard macros panic on a closed pipe.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 /// Replaces the standard macro, which panics if the reader has closed the pipe, as in `otelctl ... | head`.
 macro_rules! println {
     ($($arguments:tt)*) => { crate::output::write_line(std::io::stdout(), format_args!($($arguments)*)) };

@@ -122,6 +122,10 @@ pub(crate) async fn run(
     let result = if is_piped { export.write_stdout().await } else { export.write_directory().await };
     export.bar.finish_and_clear();
     result?;
+    if is_piped && !export.progress.is_complete {
+        // The reader has closed the pipe.
+        return Ok(ExitCode::SUCCESS);
+    }
 
     let Progress { rows, omitted_rows, time_unix_nano, .. } = &export.progress;
     let range = time::format_range(time_unix_nano.start, time_unix_nano.end);
@@ -154,9 +158,13 @@ impl Export<'_> {
         }
         while !self.progress.is_complete {
             let page = self.next_page().await?;
-            let written = io::stdout().write_all(&page.body);
-            written
-                .map_err(|error| ClientError::Invalid(format!("cannot write to standard output: {error}")))?;
+            match io::stdout().write_all(&page.body) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
+                Err(error) => {
+                    return Err(ClientError::Invalid(format!("cannot write to standard output: {error}")));
+                }
+            }
         }
         Ok(())
     }
