@@ -22,7 +22,7 @@ use crate::faults::Faults;
 use crate::inspect;
 use crate::output::{print_error, print_stdout};
 use crate::server::{Node, health};
-use crate::signals::Signals;
+use crate::signals::{Hangups, Signals};
 use crate::telemetry;
 use crate::tls::Tls;
 
@@ -119,14 +119,16 @@ pub fn main(open_cache: OpenBlockCache) -> ExitCode {
         Err(error) => return fail(&format!("cannot start the runtime: {error}")),
     };
     let outcome = runtime.block_on(async {
-        let signals = Signals::listen().map_err(|error| anyhow!("cannot listen for signals: {error}"))?;
+        let cannot_listen = |error: std::io::Error| anyhow!("cannot listen for signals: {error}");
+        let signals = Signals::listen().map_err(cannot_listen)?;
+        let hangups = || Hangups::listen().map_err(cannot_listen);
         match cli.command {
             Command::Dev(options) => {
                 let objects = ObjectStores::Cached { open_cache, latency: Duration::ZERO };
-                Ok(dev::run(Env { objects, ..Env::real() }, options, signals).await?)
+                Ok(dev::run(Env { objects, ..Env::real() }, options, signals, hangups()?).await?)
             }
             Command::Run(options) if options.check => check_config(&Env::real(), options),
-            Command::Run(options) => run(options, open_cache, signals).await,
+            Command::Run(options) => run(options, open_cache, signals, hangups()?).await,
             Command::Health(options) => check_health(&options, signals).await,
             Command::Segment { files } => files.iter().try_for_each(|file| {
                 let text = inspect::describe(&Env::real(), file)?;
@@ -187,7 +189,12 @@ fn check_config(env: &Env, options: RunOptions) -> anyhow::Result<()> {
     Ok(print_stdout(&format!("the configuration of {} is valid\n", config.node.name))?)
 }
 
-async fn run(options: RunOptions, open_cache: OpenBlockCache, mut signals: Signals) -> anyhow::Result<()> {
+async fn run(
+    options: RunOptions,
+    open_cache: OpenBlockCache,
+    mut signals: Signals,
+    mut hangups: Hangups,
+) -> anyhow::Result<()> {
     let faults = options.faults.as_deref().map(Faults::from_file).transpose()?;
     let latency = faults.as_ref().map_or(Duration::ZERO, Faults::object_store_latency);
     let objects = ObjectStores::Cached { open_cache, latency };
@@ -254,7 +261,12 @@ async fn run(options: RunOptions, open_cache: OpenBlockCache, mut signals: Signa
             );
             sleep(delay).await;
         };
+        let reload = || async {
+            let outcome = node.reload().await;
+            info!("received SIGHUP: {outcome}");
+        };
         let is_shutdown = tokio::select! {
+            never = hangups.serve(reload) => match never {},
             () = signals.next() => true,
             () = needs_restart, if !stays_lost => false,
         };

@@ -19,7 +19,7 @@ use crate::config::{
 use crate::demo::Demo;
 use crate::output;
 use crate::server::{Node, StartError};
-use crate::signals::Signals;
+use crate::signals::{Hangups, Signals};
 use crate::telemetry::{self, TelemetryError};
 
 /// In another tenant, self-telemetry would clutter the user's services, and reveal the slow queries of others.
@@ -135,7 +135,12 @@ pub enum DevError {
 }
 
 /// Starts the development cluster, prints usage instructions, and runs until SIGINT or SIGTERM.
-pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<(), DevError> {
+pub async fn run(
+    env: Env,
+    options: DevOptions,
+    mut signals: Signals,
+    mut hangups: Hangups,
+) -> Result<(), DevError> {
     let mut configs = configs(&options, node_count(&env, &options)?);
     // The nodes share one process, so divide the memory among them.
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
@@ -162,7 +167,13 @@ pub async fn run(env: Env, options: DevOptions, mut signals: Signals) -> Result<
         () = signals.next() => return Ok(()),
     }
     nodes.iter().for_each(|node| telemetry.observe(node.name(), &node.metrics(), node.stages()));
+    let reload = || async {
+        for node in &nodes {
+            print_stdout(&format!("{} received SIGHUP: {}\n", node.name(), node.reload().await));
+        }
+    };
     let outcome = tokio::select! {
+        never = hangups.serve(reload) => match never {},
         outcome = serve(&env, &options, front, &nodes) => outcome,
         () = signals.next() => Ok(()),
     };

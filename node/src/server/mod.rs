@@ -322,6 +322,11 @@ impl Node {
         );
     }
 
+    /// Reads the files of certificates and secrets now, instead of at the next poll. Returns a message for the operator.
+    pub async fn reload(&self) -> String {
+        self.security.reload_on_request(&self.config).await
+    }
+
     /// Stops accepting connections, gives open ones a grace period, and closes the store.
     pub async fn stop(self) {
         // If all nodes stop together, the meta group may not outlast the open requests.

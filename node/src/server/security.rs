@@ -50,17 +50,35 @@ impl Security {
         let reload = async {
             loop {
                 tokio::time::sleep(RELOAD_INTERVAL).await;
-                let security = self.clone();
-                let faults = self.env.tasks.blocking(move || security.reload()).await;
-                let mut known = self.faults.lock();
-                faults.iter().filter(|fault| !known.contains(fault)).for_each(|fault| warn!("{fault}"));
-                *known = faults;
+                self.refresh().await;
             }
         };
         tokio::join!(
             reload,
             futures_util::future::OptionFuture::from(self.auth.oidc.as_ref().map(Oidc::run))
         );
+    }
+
+    /// Reloads the files, and describes the outcome.
+    pub(super) async fn reload_on_request(self: &Arc<Self>, config: &Config) -> String {
+        self.refresh().await;
+        let done = if self.tls.is_some() || config.authenticates() {
+            "read the certificates and secrets again"
+        } else {
+            "there are no certificates or secrets to reload"
+        };
+        let mut lines = vec![format!("{done}; changes of the configuration need a restart")];
+        lines.extend_from_slice(&self.faults.lock());
+        lines.join("; ")
+    }
+
+    /// Reloads the files, and logs the new faults.
+    async fn refresh(self: &Arc<Self>) {
+        let security = self.clone();
+        let faults = self.env.tasks.blocking(move || security.reload()).await;
+        let mut known = self.faults.lock();
+        faults.iter().filter(|fault| !known.contains(fault)).for_each(|fault| warn!("{fault}"));
+        *known = faults;
     }
 
     fn reload(&self) -> Vec<String> {

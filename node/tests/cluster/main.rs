@@ -58,6 +58,7 @@ mod status;
 mod tail;
 mod tenants;
 mod tls;
+mod unix;
 mod upgrade;
 
 mod cancellation;

@@ -93,13 +93,18 @@ impl Process {
 
     /// Sends SIGTERM without waiting for the process to exit.
     pub(crate) fn terminate(&self) {
-        let sent = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+        self.signal("TERM");
     }
 
     /// Sends SIGSTOP.
     pub(crate) fn freeze(&self) {
-        let sent = Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();
+        self.signal("STOP");
+    }
+
+    /// Sends the signal with this name, without its `SIG`.
+    pub(crate) fn signal(&self, name: &str) {
+        let sent =
+            Command::new("kill").args([format!("-{name}"), self.child.id().to_string()]).status().unwrap();
         assert!(sent.success());
     }
 
