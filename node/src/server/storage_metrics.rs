@@ -154,7 +154,7 @@ fn backlog_metrics(work: BackgroundWork, backlog: Backlog, metrics: &mut Vec<Met
         (
             "oteld.store.backlog_segments",
             "{segment}",
-            "Segments, or frozen memtables, for which background work is due.",
+            "Segments, or memtables, for which background work is due.",
             backlog.segments,
         ),
         ("oteld.store.backlog_size", "By", "Bytes for which background work is due.", backlog.bytes),

@@ -15,12 +15,15 @@ use oteld_types::tombstone::Tombstone;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::compaction::Compactor;
+use crate::compaction::flush::Flusher;
 use crate::engine::queue::queue_units_max;
 use crate::engine::state::{ErasureCheckpoint, State};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::Manifest;
 use crate::segment::paths::{file_number, is_from_peer};
+use crate::tiering::Tierer;
 use crate::tiering::objects::failed;
 
 /// Rows that arrive after their deletion are flushed at most this often, in case many more follow.
@@ -66,9 +69,8 @@ fn is_in_memtable(state: &State, tombstone: &Tombstone) -> bool {
 impl Engine {
     /// Implements [`crate::Store::erasure_status`].
     pub(crate) fn erasure_status(&self) -> ErasureStatus {
-        let revision = self.durable_tombstones.lock().revision;
         let mut remnants = BTreeMap::<u64, Remnants>::new();
-        let (segments, tombstones, unsettled) = {
+        let (revision, segments, tombstones, unsettled) = {
             let state = self.state.lock();
             for request in state.tombstones.requests() {
                 // A sender that always lags must not keep a request pending. If a flush finds deleted rows, it is pending again.
@@ -78,7 +80,8 @@ impl Engine {
                     remnants.entry(request.id).or_default().has_copies = true;
                 }
             }
-            (state.segments.clone(), state.tombstones.clone(), state.unsettled.clone())
+            let revision = state.durable_tombstones.revision;
+            (revision, state.segments.clone(), state.tombstones.clone(), state.unsettled.clone())
         };
         for segment in &segments.0 {
             let mut ids = Vec::from_iter(segment.pending_tombstones(&tombstones).map(|of| of.id));
@@ -101,12 +104,23 @@ impl Engine {
         state.are_late_rows_flushed &= ids.is_empty();
         state.unsettled = ids;
     }
+}
 
+/// Takes the steps of erasure that follow the rewrites of the compactor and the tierer.
+#[derive(Clone, Debug)]
+pub(crate) struct Eraser {
+    pub engine: Arc<Engine>,
+    pub flusher: Arc<Flusher>,
+    pub compactor: Arc<Compactor>,
+    pub tierer: Arc<Tierer>,
+}
+
+impl Eraser {
     /// Takes the next step, if one is due. The interval between two calls is the time that peers get to read the WAL files
     /// that are about to be deleted.
-    pub(crate) async fn erase_next(self: &Arc<Self>, last_flush: &mut LastFlush) -> Result<(), StoreError> {
+    pub(crate) async fn erase_next(&self, last_flush: &mut LastFlush) -> Result<(), StoreError> {
         let (newest, erased, has_late_rows, checkpoint) = {
-            let mut state = self.state.lock();
+            let mut state = self.engine.state.lock();
             let Some(newest) = state.tombstones.requests().next_back().map(|of| of.id) else { return Ok(()) };
             let has_late_rows = state.tombstones.requests().any(|request| is_in_memtable(&state, request));
             state.are_late_rows_flushed &= has_late_rows;
@@ -115,14 +129,14 @@ impl Engine {
         let is_new = newest > erased && last_flush.is_none_or(|(flushed, _)| flushed < newest);
         if is_new || has_late_rows && last_flush.is_none_or(|(_, at)| at.elapsed() >= FLUSH_INTERVAL) {
             let started = Instant::now();
-            let was_settled = self.state.lock().unsettled.is_empty();
-            self.flush().await?;
+            let was_settled = self.engine.state.lock().unsettled.is_empty();
+            self.flusher.flush().await?;
             {
-                let mut state = self.state.lock();
+                let mut state = self.engine.state.lock();
                 state.are_late_rows_flushed =
                     has_late_rows && !is_new && was_settled && state.unsettled.is_empty();
             }
-            self.wake_compaction.notify_one();
+            self.compactor.wake();
             *last_flush = Some((newest, started));
         }
         match checkpoint {
@@ -137,12 +151,12 @@ impl Engine {
 
     /// Notes which files may hold the rows of the requests, up to `newest`, that no live segment has any longer.
     fn set_checkpoint(&self, newest: u64) {
-        let mut state = self.state.lock();
+        let mut state = self.engine.state.lock();
         let pending = state.segments.0.iter().filter_map(|segment| {
             segment.pending_tombstones(&state.tombstones).find(|of| of.deletion.is_request())
         });
         let through = pending.map(|request| request.id - 1).fold(newest, u64::min);
-        let next_segment = self.next_segment.load(Ordering::Relaxed);
+        let next_segment = self.engine.next_segment.load(Ordering::Relaxed);
         let is_progress = state.tombstones.requests().any(|of| (state.erased + 1..=through).contains(&of.id));
         let (objects, unreferenced) = Default::default();
         let checkpoint =
@@ -152,30 +166,31 @@ impl Engine {
 
     /// Deletes the WAL files of a checkpoint. Once its other files and objects are gone too, clears the block cache, which no
     /// reader can then fill from them, and records the requests as erased.
-    async fn finish_erasure(self: &Arc<Self>, checkpoint: ErasureCheckpoint) -> Result<(), StoreError> {
-        self.release_wal_before(checkpoint.wal_floor).await?;
-        let engine = self.clone();
+    async fn finish_erasure(&self, checkpoint: ErasureCheckpoint) -> Result<(), StoreError> {
+        self.flusher.release_wal_before(checkpoint.wal_floor).await?;
+        let eraser = self.clone();
         let clear = move || {
-            let objects = engine.home.objects.as_ref().filter(|_| engine.may_have_been_tiered(&checkpoint));
+            let objects =
+                eraser.engine.home.objects.as_ref().filter(|_| eraser.may_have_been_tiered(&checkpoint));
             // An upload holds its files, so no object with the rows can appear once they are gone.
-            if engine.has_obsolete_files(checkpoint.next_segment)? {
+            if eraser.has_obsolete_files(checkpoint.next_segment)? {
                 return Ok(false);
             }
             if objects.is_some()
-                && (engine.has_obsolete_objects(&checkpoint) || !checkpoint.unreferenced.lock().poll())
+                && (eraser.has_obsolete_objects(&checkpoint) || !checkpoint.unreferenced.lock().poll())
             {
                 return Ok(false);
             }
             let cleared = objects.map_or(Ok(()), |objects| objects.erase_cache());
             cleared.map(|()| true).map_err(|error| failed("erase the block cache", &error))
         };
-        if !self.env.tasks.blocking(clear).await? {
+        if !self.engine.env.tasks.blocking(clear).await? {
             return Ok(());
         }
         // A rewrite may have lowered the checkpoint meanwhile. It does so under the manifest's lock.
         let through =
             |state: &State| state.erasure_checkpoint.as_ref().map_or(0, |of| of.through).max(state.erased);
-        let engine = self.clone();
+        let engine = self.engine.clone();
         let change = move |manifest: &mut Manifest| {
             manifest.erased = through(&engine.state.lock());
             true
@@ -184,36 +199,38 @@ impl Engine {
             state.erased = through(state);
             state.erasure_checkpoint = None;
         };
-        self.commit(change, publish).await.map(drop)
+        self.engine.commit(change, publish).await.map(drop)
     }
 
     fn may_have_been_tiered(&self, checkpoint: &ErasureCheckpoint) -> bool {
         let (segments, tombstones, erased) = {
-            let state = self.state.lock();
+            let state = self.engine.state.lock();
             (state.segments.clone(), state.tombstones.clone(), state.erased)
         };
         let requests = tombstones.requests().filter(|of| (erased + 1..=checkpoint.through).contains(&of.id));
         let Some(first) = requests.map(|of| Window::of(of.deletion.time_unix_nano.start)).min() else {
             return false;
         };
-        self.is_cold(first) || segments.0.iter().any(|of| of.is_tiered() && of.meta.info.window >= first)
+        self.tierer.is_cold(first)
+            || segments.0.iter().any(|of| of.is_tiered() && of.meta.info.window >= first)
     }
 
     /// Returns whether an object that was obsolete at the checkpoint may still exist. Blocking.
     fn has_obsolete_objects(&self, checkpoint: &ErasureCheckpoint) -> bool {
-        self.obsolete_objects()
+        self.tierer
+            .obsolete_objects()
             .is_none_or(|now| !checkpoint.objects.get_or_init(|| now.clone()).is_disjoint(&now))
     }
 
     /// Returns whether a segment file numbered below `next_segment` exists but is not live, or a peer's segment awaits
     /// its installation. Blocking.
     fn has_obsolete_files(&self, next_segment: u64) -> Result<bool, StoreError> {
-        let listed = self.env.disk.list(&segments_dir(&self.options));
+        let listed = self.engine.env.disk.list(&segments_dir(&self.engine.options));
         let mut files = listed.map_err(|error| failed("list the segment directory", &error))?;
         files.retain(|path| {
             is_from_peer(path) || file_number(path).is_some_and(|number| number < next_segment)
         });
-        let segments = self.state.lock().segments.clone();
+        let segments = self.engine.state.lock().segments.clone();
         let live = foldhash::HashSet::from_iter(segments.0.iter().map(|segment| segment.path()));
         Ok(files.iter().any(|path| !live.contains(&**path)))
     }

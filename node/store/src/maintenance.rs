@@ -10,10 +10,13 @@ use oteld_env::{Backoff, Random};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::compaction::Compactor;
+use crate::compaction::flush::Flusher;
 use crate::engine::Engine;
+use crate::erasure::Eraser;
 use crate::error::{StoreError, panicked};
-use crate::tiering::TieringState;
 use crate::tiering::scrub::Scrubber;
+use crate::tiering::{Tierer, TieringState};
 
 /// Interval at which the background tasks check for time-based work.
 const TICK: Duration = Duration::from_secs(5);
@@ -45,7 +48,12 @@ pub(crate) async fn record_loss(engine: Arc<Engine>, mut stop: watch::Receiver<b
 
 /// Runs the background flush loop until `stop` is set or the store has failed or closed. Between flushes, it updates the
 /// heads.
-pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run_flushes(
+    engine: Arc<Engine>,
+    flusher: Arc<Flusher>,
+    compactor: Arc<Compactor>,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut failures = Failures::default();
     loop {
         tokio::select! {
@@ -58,32 +66,36 @@ pub(crate) async fn run_flushes(engine: Arc<Engine>, mut stop: watch::Receiver<b
             return;
         }
         // The need for a failed flush can pass, and only a success clears its error.
-        if engine.is_flush_due() || failures.is_failing() {
-            let outcome = catch_panic("flush memtables", engine.flush()).await;
-            engine.wake_compaction.notify_one();
+        if flusher.is_flush_due() || failures.is_failing() {
+            let outcome = catch_panic("flush memtables", flusher.flush()).await;
+            compactor.wake();
             if back_off_on_error(&engine, "flush", outcome, &mut failures, &mut stop).await {
                 return;
             }
-        } else if let Err(error) = catch_panic("index memtables", engine.update_heads().map(Ok)).await {
+        } else if let Err(error) = catch_panic("index memtables", flusher.update_heads().map(Ok)).await {
             tracing::warn!(%error, "background task failed; retrying");
         }
     }
 }
 
 /// Runs the background compaction and retention loop until `stop` is set or the store has failed or closed.
-pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run_compactions(
+    engine: Arc<Engine>,
+    compactor: Arc<Compactor>,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut failures = Failures::default();
     loop {
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            () = engine.wake_compaction.notified() => {}
+            () = compactor.until_woken() => {}
             () = tokio::time::sleep(TICK) => {}
         }
         if engine.check_writable().is_err() {
             return;
         }
-        let outcome = catch_panic("compact segments", engine.compact()).await;
+        let outcome = catch_panic("compact segments", compactor.compact()).await;
         if back_off_on_error(&engine, "compaction", outcome, &mut failures, &mut stop).await {
             return;
         }
@@ -91,13 +103,13 @@ pub(crate) async fn run_compactions(engine: Arc<Engine>, mut stop: watch::Receiv
 }
 
 /// Runs the erasure of deleted rows until `stop` is set or the store has failed or closed.
-pub(crate) async fn run_erasure(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run_erasure(engine: Arc<Engine>, eraser: Eraser, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
     let mut last_flush = None;
     while tokio::time::timeout(TICK, stop.wait_for(|stop| *stop)).await.is_err()
         && engine.check_writable().is_ok()
     {
-        let outcome = catch_panic("erase deleted rows", engine.erase_next(&mut last_flush)).await;
+        let outcome = catch_panic("erase deleted rows", eraser.erase_next(&mut last_flush)).await;
         if back_off_on_error(&engine, "erasure", outcome, &mut failures, &mut stop).await {
             return;
         }
@@ -105,7 +117,7 @@ pub(crate) async fn run_erasure(engine: Arc<Engine>, mut stop: watch::Receiver<b
 }
 
 /// Runs the background tiering loop until `stop` is set or the store has failed or closed.
-pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run_tiering(engine: Arc<Engine>, tierer: Arc<Tierer>, mut stop: watch::Receiver<bool>) {
     let mut failures = Failures::default();
     let mut tiering_state = TieringState::default();
     loop {
@@ -114,11 +126,11 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
             let shared = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => None,
-                shared = engine.tier_next(&mut tiering_state) => shared?,
+                shared = tierer.tier_next(&mut tiering_state) => shared?,
             };
             is_more = shared.is_some();
             match shared {
-                Some(shared) => engine.commit_tiered(shared).await,
+                Some(shared) => tierer.commit_tiered(shared).await,
                 None => Ok(()),
             }
         };
@@ -137,14 +149,14 @@ pub(crate) async fn run_tiering(engine: Arc<Engine>, mut stop: watch::Receiver<b
 
 /// Runs the scrubber, and persists the object faults found by any means, until `stop` is set or the store has failed
 /// or closed.
-pub(crate) async fn run_scrubber(engine: Arc<Engine>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run_scrubber(engine: Arc<Engine>, tierer: Arc<Tierer>, mut stop: watch::Receiver<bool>) {
     let mut scrubber = Scrubber::default();
     while engine.check_writable().is_ok() {
-        if let Err(error) = engine.persist_object_faults().await {
+        if let Err(error) = tierer.persist_object_faults().await {
             tracing::debug!(%error, "cannot persist the list of faulty objects");
         }
         let step = async {
-            scrubber.step(&engine).await;
+            scrubber.step(&tierer).await;
             tokio::time::sleep_until(scrubber.next_step().min(Instant::now() + TICK)).await;
         };
         tokio::select! {

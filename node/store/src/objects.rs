@@ -29,7 +29,7 @@ impl Store {
 
     /// Returns the objects with unexpired rows that this store references, sorted by name. May block on local I/O.
     pub fn object_references(&self) -> Vec<ObjectReference> {
-        self.engine().object_references(|_| true)
+        self.tierer().object_references(|_| true)
     }
 
     /// Returns those of [`Store::object_references`] that are known to be missing or corrupt. Cheap if there are none.
@@ -37,7 +37,7 @@ impl Store {
         if self.engine().home.faults.0.lock().is_empty() {
             return Vec::new();
         }
-        self.engine().object_references(|segment| segment.fault().is_some())
+        self.tierer().object_references(|segment| segment.fault().is_some())
     }
 
     /// Lists all objects of the cluster, whether referenced or not. Empty if no object store is configured.
@@ -45,7 +45,7 @@ impl Store {
     /// # Errors
     /// Fails if the object store cannot be listed.
     pub async fn list_objects(&self) -> Result<Vec<Object>, StoreError> {
-        self.engine().list_objects().await
+        self.tierer().list_objects().await
     }
 
     /// Downloads a referenced object, bypassing the cache, and records whether it is intact.
@@ -53,7 +53,7 @@ impl Store {
     /// # Errors
     /// Fails if this store does not reference the object, or if the object store is unavailable.
     pub async fn verify_object(&self, name: &str) -> Result<Option<ObjectFault>, StoreError> {
-        self.engine().verify_object(name).await
+        self.tierer().verify_object(name).await
     }
 
     /// Durably removes the references to those of `names` that are known to be missing or corrupt, together with
@@ -62,7 +62,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk error.
     pub async fn forget_objects(&self, names: &BTreeSet<String>) -> Result<(), StoreError> {
-        self.engine().forget_objects(names).await
+        self.tierer().forget_objects(names).await
     }
 
     /// Returns the object store usage of each replica in the cluster. Empty if no object store is configured.
@@ -70,7 +70,7 @@ impl Store {
     /// # Errors
     /// Fails if the object store cannot be listed.
     pub async fn objects_by_replica(&self) -> Result<Vec<ReplicaObjects>, StoreError> {
-        self.engine().objects_by_replica().await
+        self.tierer().objects_by_replica().await
     }
 
     /// Deletes up to `objects_max` objects of a permanently lost replica. Returns their count and total size.
@@ -82,6 +82,6 @@ impl Store {
         replica: ReplicaId,
         objects_max: usize,
     ) -> Result<ReplicaObjects, StoreError> {
-        self.engine().remove_objects_of(replica, objects_max).await
+        self.tierer().remove_objects_of(replica, objects_max).await
     }
 }

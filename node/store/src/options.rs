@@ -54,6 +54,8 @@ pub struct StoreOptions {
     /// Maximum size in bytes of a segment produced by compaction. Also determines the size classes of log and trace
     /// segments (`docs/design/storage.md`).
     pub compact_bytes_max: u64,
+    /// Memory in bytes that concurrent merges share, including those of tiering, exports and installs.
+    pub merge_memory_bytes_max: u64,
     /// Time without new rows after which a time window is idle, and is fully compacted and compressed.
     pub full_compaction_after: Duration,
     /// Object store tiering for cold data; `None` keeps all segments on local disk.
@@ -117,6 +119,7 @@ impl Default for StoreOptions {
             segment_cache_bytes_max: 256 << 20,
             compact_fan_in: 4,
             compact_bytes_max: 512 << 20,
+            merge_memory_bytes_max: 256 << 20,
             full_compaction_after: Duration::from_secs(3600),
             tiering: None,
             scrub_bytes_per_second: 1 << 20,

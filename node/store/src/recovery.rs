@@ -13,12 +13,13 @@ use oteld_env::{Disk, Env};
 use oteld_types::{Boot, LogPosition, ReplicaId};
 use tokio::sync::watch;
 
+use crate::engine::directory::DirectoryLock;
 use crate::engine::log_index::{IndexEntry, LogIndex};
 use crate::engine::quarantine;
 use crate::engine::read_back::read_back;
 use crate::engine::request_ids::RequestIds;
 use crate::engine::state::{Counters, State, WriteState};
-use crate::engine::{DirectoryLock, segments_dir, wal_dir};
+use crate::engine::{segments_dir, wal_dir};
 use crate::error::{OpenError, lost_text};
 use crate::manifest::cursor::Cursor;
 use crate::manifest::log::ManifestLog;
@@ -135,6 +136,7 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         position: LogPosition { boot: boot.counter, sequence: 0 },
         floors: Arc::new(next.floors.clone()),
         tombstones: Arc::new(next.tombstones.clone()),
+        durable_tombstones: next.tombstones.version,
         erased: next.erased,
         erasure_checkpoint: None,
         are_late_rows_flushed: false,
@@ -191,6 +193,7 @@ pub(crate) fn recover_lost(
         position: LogPosition { boot: boot.counter, sequence: 0 },
         floors: Arc::new(current.floors.clone()),
         tombstones: Arc::new(current.tombstones.clone()),
+        durable_tombstones: current.tombstones.version,
         erased: current.erased,
         erasure_checkpoint: None,
         are_late_rows_flushed: false,

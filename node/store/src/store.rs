@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 
 use oteld_columnar::batch::Batch;
 use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
@@ -14,13 +14,19 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::compaction::Compactor;
+use crate::compaction::flush::Flusher;
 use crate::engine::Engine;
+use crate::engine::backlog::BackgroundWork;
+use crate::engine::claims::Claims;
+use crate::engine::directory::Directory;
 use crate::engine::queue::{Command, queue, queue_units_max};
 use crate::engine::request_ids::Origin;
+use crate::engine::reservations::{MergeMemory, ReservedSpace};
 use crate::engine::state::WriteState;
 use crate::engine::status::StoreStatus;
 use crate::engine::usage::SegmentUsage;
-use crate::erasure::ErasureStatus;
+use crate::erasure::{Eraser, ErasureStatus};
 use crate::error::{AppendError, OpenError, StoreError};
 use crate::maintenance;
 use crate::manifest::floors::Floors;
@@ -28,6 +34,8 @@ use crate::manifest::{FenceEntry, Manifest};
 use crate::options::StoreOptions;
 use crate::recovery::{self, RecoveredStore};
 use crate::scan::Pin;
+use crate::snapshot::{Exporter, Installer};
+use crate::tiering::Tierer;
 use crate::write::append::AppendOutcome;
 use crate::write::group_commit;
 
@@ -39,9 +47,41 @@ pub struct Store(Arc<Handle>);
 #[derive(Debug)]
 struct Handle {
     engine: Arc<Engine>,
+    flusher: Arc<Flusher>,
+    compactor: Arc<Compactor>,
+    tierer: Arc<Tierer>,
+    eraser: Eraser,
+    installer: Arc<Installer>,
+    exporter: Arc<Exporter>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stop: watch::Sender<bool>,
     query_memory: Arc<QueryMemory>,
+}
+
+impl Handle {
+    fn new(engine: Arc<Engine>) -> Self {
+        let flusher = Arc::new(Flusher::new(engine.clone()));
+        let compactor = Arc::new(Compactor::new(engine.clone()));
+        let tierer = Arc::new(Tierer::new(engine.clone(), flusher.clone(), compactor.clone()));
+        let bytes_max = engine.options.query_memory_bytes_max;
+        Handle {
+            eraser: Eraser {
+                engine: engine.clone(),
+                flusher: flusher.clone(),
+                compactor: compactor.clone(),
+                tierer: tierer.clone(),
+            },
+            installer: Arc::new(Installer::new(engine.clone(), tierer.clone())),
+            exporter: Arc::new(Exporter::new(engine.clone())),
+            engine,
+            flusher,
+            compactor,
+            tierer,
+            tasks: Mutex::default(),
+            stop: watch::Sender::new(false),
+            query_memory: Arc::new(QueryMemory::new("storage.query_memory_bytes_max", bytes_max)),
+        }
+    }
 }
 
 impl Drop for Handle {
@@ -86,10 +126,7 @@ impl Store {
             next_segment: AtomicU64::new(manifest.current().next_segment),
             boot,
             position: watch::channel(state.position).0,
-            durable_tombstones: Mutex::new(state.tombstones.version),
             loss_recorded: watch::channel(wal.is_none()).0,
-            recording_loss: tokio::sync::Mutex::new(()),
-            postponed: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
             changes: Arc::default(),
             manifest: Arc::new(tokio::sync::Mutex::new(manifest)),
@@ -97,40 +134,39 @@ impl Store {
             queue,
             queue_bytes: Arc::new(Semaphore::new(room)),
             wake_flush: tokio::sync::Notify::new(),
-            wake_compaction: tokio::sync::Notify::new(),
-            flushing: tokio::sync::Mutex::new(()),
-            compacting: tokio::sync::Mutex::new(()),
-            writing: Arc::new(tokio::sync::Mutex::new(())),
-            receiving: Arc::new(tokio::sync::Mutex::new(())),
-            exporting: Arc::new(tokio::sync::Mutex::new(())),
-            loading: Arc::new(tokio::sync::Mutex::new(())),
-            has_seen_objects: AtomicBool::new(false),
-            object_verification: Mutex::default(),
-            is_disk_low: AtomicBool::new(false),
-            expired_tenants: Mutex::default(),
-            verified_copies: Mutex::default(),
-            tiering_files: Mutex::default(),
+            is_flushing: watch::Sender::new(false),
+            loading: Arc::default(),
             home,
-            lock: Mutex::new(Some(lock)),
+            claims: Claims::default(),
+            reserved_space: ReservedSpace::default(),
+            merge_memory: MergeMemory::new(options.merge_memory_bytes_max),
+            directory: Directory::new(lock),
             env: env.clone(),
             options,
         });
-        let (stop, stopped) = watch::channel(false);
-        let mut tasks = Vec::new();
-        if let Some(wal) = wal {
-            tasks.push(env.tasks.spawn(group_commit::run(engine.clone(), receiver, wal)));
-            tasks.push(env.tasks.spawn(maintenance::record_loss(engine.clone(), stopped.clone())));
-            if engine.options.background {
-                // WAL replay may have filled the memtable.
-                engine.wake_flush.notify_one();
-                tasks.push(env.tasks.spawn(maintenance::run_flushes(engine.clone(), stopped.clone())));
-                tasks.push(env.tasks.spawn(maintenance::run_erasure(engine.clone(), stopped.clone())));
-                tasks.push(env.tasks.spawn(maintenance::run_compactions(engine.clone(), stopped)));
-            }
+        let store = Store(Arc::new(Handle::new(engine.clone())));
+        let Some(wal) = wal else { return store };
+
+        let Handle { flusher, compactor, eraser, stop, .. } = &*store.0;
+        store.spawn(group_commit::run(engine.clone(), receiver, wal));
+        store.spawn(maintenance::record_loss(engine.clone(), stop.subscribe()));
+        if engine.options.background {
+            // WAL replay may have filled the memtable.
+            engine.wake_flush.notify_one();
+            store.spawn(maintenance::run_flushes(
+                engine.clone(),
+                flusher.clone(),
+                compactor.clone(),
+                stop.subscribe(),
+            ));
+            store.spawn(maintenance::run_erasure(engine.clone(), eraser.clone(), stop.subscribe()));
+            store.spawn(maintenance::run_compactions(engine, compactor.clone(), stop.subscribe()));
         }
-        let bytes_max = engine.options.query_memory_bytes_max;
-        let query_memory = Arc::new(QueryMemory::new("storage.query_memory_bytes_max", bytes_max));
-        Store(Arc::new(Handle { engine, tasks: Mutex::new(tasks), stop, query_memory }))
+        store
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.tasks.lock().push(self.engine().env.tasks.spawn(task));
     }
 
     /// Starts tiering, purging and scrubbing in the background. Call it once, after the store has joined its cluster:
@@ -138,11 +174,9 @@ impl Store {
     pub fn start_tiering(&self) {
         let engine = self.engine();
         if engine.options.background && engine.home.objects.is_some() && engine.check_writable().is_ok() {
-            let stopped = self.0.stop.subscribe();
-            self.0.tasks.lock().extend([
-                engine.env.tasks.spawn(maintenance::run_scrubber(engine.clone(), stopped.clone())),
-                engine.env.tasks.spawn(maintenance::run_tiering(engine.clone(), stopped)),
-            ]);
+            let Handle { tierer, stop, .. } = &*self.0;
+            self.spawn(maintenance::run_scrubber(engine.clone(), tierer.clone(), stop.subscribe()));
+            self.spawn(maintenance::run_tiering(engine.clone(), tierer.clone(), stop.subscribe()));
         }
     }
 
@@ -218,6 +252,26 @@ impl Store {
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.0.engine
+    }
+
+    pub(crate) fn flusher(&self) -> &Arc<Flusher> {
+        &self.0.flusher
+    }
+
+    pub(crate) fn compactor(&self) -> &Arc<Compactor> {
+        &self.0.compactor
+    }
+
+    pub(crate) fn tierer(&self) -> &Arc<Tierer> {
+        &self.0.tierer
+    }
+
+    pub(crate) fn installer(&self) -> &Arc<Installer> {
+        &self.0.installer
+    }
+
+    pub(crate) fn exporter(&self) -> &Arc<Exporter> {
+        &self.0.exporter
     }
 
     /// Returns the options that the store was opened with.
@@ -429,7 +483,7 @@ impl Store {
                 move |state| Arc::make_mut(&mut state.floors).raise(&published),
             )
             .await?;
-        self.engine().wake_compaction.notify_one();
+        self.compactor().wake();
         Ok(())
     }
 
@@ -450,7 +504,7 @@ impl Store {
             }
             state.tombstones.clone()
         };
-        if engine.durable_tombstones.lock().covers(next.version) {
+        if engine.state.lock().durable_tombstones.covers(next.version) {
             return Ok(());
         }
         let version = next.version;
@@ -462,9 +516,9 @@ impl Store {
             is_newer
         };
         engine.commit(change, |_| ()).await?;
-        let mut durable = engine.durable_tombstones.lock();
-        *durable = durable.join(version);
-        engine.wake_compaction.notify_one();
+        let mut state = engine.state.lock();
+        state.durable_tombstones = state.durable_tombstones.join(version);
+        self.compactor().wake();
         Ok(())
     }
 
@@ -489,7 +543,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk error.
     pub async fn erase(&self) -> Result<(), StoreError> {
-        self.engine().erase_next(&mut None).await
+        self.0.eraser.erase_next(&mut None).await
     }
 
     /// Returns the retention floor of a tenant and signal in Unix nanoseconds, or 0 if none is set.
@@ -499,7 +553,13 @@ impl Store {
 
     /// Sizes, counts and health of the store.
     pub fn status(&self) -> StoreStatus {
-        StoreStatus::of(&self.engine().state.lock(), &self.engine().home)
+        let backlogs = BTreeMap::from([
+            (BackgroundWork::Flush, self.flusher().backlog()),
+            (BackgroundWork::Compaction, self.compactor().merge_backlog()),
+            (BackgroundWork::Tiering, self.tierer().backlog()),
+            (BackgroundWork::Retention, self.compactor().retention_backlog()),
+        ]);
+        StoreStatus::of(&self.engine().state.lock(), &self.engine().home, backlogs)
     }
 
     /// Returns segment storage usage per signal and tenant. Dropped shards are included until compaction
@@ -519,7 +579,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk error. Unflushed data stays in the memtables and the WAL.
     pub async fn flush(&self) -> Result<(), StoreError> {
-        self.engine().flush().await
+        self.flusher().flush().await
     }
 
     /// Deletes expired segments and runs compactions until none is due.
@@ -527,7 +587,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk error. The inputs of a failed compaction are kept.
     pub async fn compact(&self) -> Result<(), StoreError> {
-        self.engine().compact().await
+        self.compactor().compact().await
     }
 
     /// Tiers cold time windows to the object store and deletes obsolete objects, until no more work is due.
@@ -535,7 +595,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk or object store error. Each segment remains available in one of the two.
     pub async fn tier(&self) -> Result<(), StoreError> {
-        self.engine().tier().await
+        self.tierer().tier().await
     }
 
     /// Stops the background tasks, rejects further writes and unlocks the directory, even if other handles

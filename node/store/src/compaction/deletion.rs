@@ -17,6 +17,38 @@ use crate::segment::open::OpenSegment;
 /// A search yields to other compactions after this time.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// The result of a search for deleted rows.
+pub(super) enum Search {
+    /// The segment has deleted rows or cannot be read, so that a rewrite removes them or reports the error.
+    Found(Arc<OpenSegment>),
+    /// Segments of this total size have none.
+    Clean { bytes: u64 },
+}
+
+/// Evaluates the tombstones on some of `candidates`, which are not [purged](OpenSegment::is_purged).
+pub(super) async fn find_deleted_rows(
+    engine: &Arc<Engine>,
+    candidates: Vec<Arc<OpenSegment>>,
+) -> Result<Search, StoreError> {
+    let searcher = engine.clone();
+    let search = move || {
+        let started = Instant::now();
+        let mut bytes = 0;
+        for segment in candidates {
+            if !searcher.deleted_rows(&segment).is_ok_and(|rows| rows.is_empty()) {
+                return Search::Found(segment);
+            }
+            bytes += segment.meta.info.bytes;
+            if started.elapsed() >= SEARCH_TIME_MAX {
+                break;
+            }
+        }
+        Search::Clean { bytes }
+    };
+    let found = engine.env.tasks.blocking(search).await;
+    engine.commit_purged_versions().await.map(|()| found)
+}
+
 impl Engine {
     /// Returns the deleted rows of a segment. Blocks while it evaluates new tombstones.
     pub(crate) fn deleted_rows(&self, segment: &Arc<OpenSegment>) -> Result<Arc<DeletionVector>, StoreError> {
@@ -28,26 +60,6 @@ impl Engine {
             };
             StoreError::Io { what: format!("find the deleted rows of {}", segment.source_name()), reason }
         })
-    }
-
-    /// Evaluates the tombstones on some of `candidates`, which are not [purged](OpenSegment::is_purged). Returns the first
-    /// one that has deleted rows or cannot be read, so that a merge removes them or reports the error.
-    pub(super) async fn find_deleted_rows(
-        self: &Arc<Self>,
-        candidates: Vec<Arc<OpenSegment>>,
-    ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
-        let engine = self.clone();
-        let find = move || {
-            let started = Instant::now();
-            let in_time = candidates.into_iter().enumerate();
-            let mut in_time =
-                in_time.take_while(|(index, _)| *index == 0 || started.elapsed() < SEARCH_TIME_MAX);
-            let found =
-                in_time.find(|(_, segment)| !engine.deleted_rows(segment).is_ok_and(|rows| rows.is_empty()));
-            found.map(|(_, segment)| segment)
-        };
-        let found = self.env.tasks.blocking(find).await;
-        self.commit_purged_versions().await.map(|()| found)
     }
 
     /// Records in the manifest which segments were found to have no deleted rows, so that a restart does not repeat that.

@@ -60,6 +60,7 @@ pub(crate) fn write(
     inputs: &[Arc<OpenSegment>],
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
+    let _memory = engine.merge_memory.reserve(inputs.iter().map(|input| input.meta.info.bytes).sum());
     let path = segment_path(&segments_dir(&engine.options), target.id);
     let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
     let written = write_file(engine, target, &path, inputs, floors)?;

@@ -1,9 +1,11 @@
 //! Compaction: merges the segments of a time window as a set union, so order and duplicates do not affect the
-//! result. Submodules implement flushing, retention and the background tasks.
+//! result. The [`Compactor`] also applies retention, and the [flusher](flush::Flusher) writes the first segments.
 
 mod deletion;
 pub(crate) mod digest;
+mod due;
 pub(crate) mod flush;
+mod job;
 pub(crate) mod merge;
 pub(crate) mod level_zero;
 mod page_copy;
@@ -13,333 +15,306 @@ pub(crate) mod series_merge;
 pub(crate) mod retention;
 mod space;
 
-use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use oteld_columnar::model::{Signal, Window};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::engine::Engine;
-use crate::error::{StoreError, panicked};
-use crate::manifest::dropped_shards::DroppedShards;
-use crate::segment::SegmentMeta;
-use crate::segment::open::{LoadedSegment, OpenSegment};
+use crate::engine::backlog::{Backlog, BacklogGauge, DueInput};
+use crate::error::StoreError;
+use crate::manifest::floors::Floors;
+use crate::segment::open::OpenSegment;
 use crate::segment::set::SegmentSet;
-use crate::segment::trash::{PendingSegments, empty_trash};
-use merge::{ShardSelection, Target};
-use pick::{Candidate, SizeClasses};
+use crate::segment::trash::empty_trash;
+use deletion::{Search, find_deleted_rows};
+use job::{Batch, Failure, Job, Purpose};
+use retention::ExpiredTenants;
 
 /// How long an unreadable segment is excluded from compaction.
 const POSTPONED_FOR: Duration = Duration::from_secs(3600);
+/// How long a run skips the inputs of a failed job. Under a backlog, there may be no next run that would retry it.
+const SKIPPED_FOR: Duration = Duration::from_secs(60);
+/// A run looks for expired segments this often, and whenever the floors have risen.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(5);
+/// What a batch costs apart from its inputs, above all for its commit, in bytes of input.
+const BATCH_OVERHEAD_BYTES: u64 = 1 << 20;
 
-impl Engine {
+/// The owner of a store's merges, rewrites and retention.
+#[derive(Debug)]
+pub(crate) struct Compactor {
+    engine: Arc<Engine>,
+    /// Held for a whole run, and by nothing else.
+    running: tokio::sync::Mutex<ExpiredTenants>,
+    /// The unreadable segments.
+    postponed: Mutex<Exclusions>,
+    wake: Notify,
+    merges: BacklogGauge,
+    rewrites: BacklogGauge,
+    expired: BacklogGauge,
+}
+
+/// Ids of segments, each with the time until which compaction skips it.
+#[derive(Debug, Default)]
+struct Exclusions(BTreeMap<u64, Instant>);
+
+impl Exclusions {
+    fn add(&mut self, ids: impl IntoIterator<Item = u64>, duration: Duration) {
+        let until = Instant::now() + duration;
+        self.0.extend(ids.into_iter().map(|id| (id, until)));
+    }
+
+    fn has(&self, segment: &OpenSegment) -> bool {
+        self.0.contains_key(&segment.meta.id)
+    }
+
+    fn release_elapsed(&mut self) {
+        let now = Instant::now();
+        self.0.retain(|_, until| *until > now);
+    }
+}
+
+/// The state of one call of [`Compactor::compact`].
+#[derive(Debug, Default)]
+struct Run {
+    /// The floors of the last search for expired segments, and its time.
+    retention: Option<(Arc<Floors>, Instant)>,
+    /// The segments that must be rewritten without expired tenants.
+    partly_expired: BTreeSet<u64>,
+    /// The inputs of failed jobs.
+    skipped: Exclusions,
+    /// The inputs of merges that do not fit on the disk. A rewrite of one of them may still fit, and free space.
+    unmergeable: Exclusions,
+    /// The bytes of merges and of rewrites since both have been due. They get equal shares, so that neither starves.
+    merged_bytes: u64,
+    rewritten_bytes: u64,
+    /// The first error.
+    failure: Option<StoreError>,
+}
+
+impl Run {
+    fn charge(&mut self, purpose: Purpose, bytes: u64) {
+        let share =
+            if purpose == Purpose::Merge { &mut self.merged_bytes } else { &mut self.rewritten_bytes };
+        *share += bytes + BATCH_OVERHEAD_BYTES;
+    }
+}
+
+/// What the compactor does next.
+enum Step {
+    Batch(Batch),
+    /// Evaluate the tombstones on these segments.
+    Search(Vec<Arc<OpenSegment>>),
+}
+
+impl Compactor {
+    pub(crate) fn new(engine: Arc<Engine>) -> Self {
+        let (running, postponed, wake, merges, rewrites, expired) = Default::default();
+        Compactor { engine, running, postponed, wake, merges, rewrites, expired }
+    }
+
+    /// Tells the background task that work may be due.
+    pub(crate) fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    pub(crate) async fn until_woken(&self) {
+        self.wake.notified().await;
+    }
+
+    pub(crate) fn merge_backlog(&self) -> Backlog {
+        self.merges.get()
+    }
+
+    pub(crate) fn retention_backlog(&self) -> Backlog {
+        self.expired.get().plus(self.rewrites.get())
+    }
+
     /// Deletes expired segments, runs all due compactions, purges dropped shards, expired tenants and deleted rows, and deletes
-    /// unreferenced files.
+    /// unreferenced files. Under a backlog it may never return, so it does all of this between merges, and holds a claim
+    /// only for one batch.
     ///
-    /// A compaction without enough disk space is retried on the next call, and an unreadable segment is
-    /// skipped for a while. Neither blocks other compactions.
-    pub(crate) async fn compact(self: &Arc<Self>) -> Result<(), StoreError> {
-        let _compacting = self.compacting.lock().await;
-        self.check_open()?;
-        // Empty the trash first: that needs no free space, whereas expiring segments writes a manifest.
-        self.empty_trash().await;
-        self.delete_expired().await?;
-        // Tiering purges shared objects.
-        let partly_expired = self.partly_expired().await.into_iter();
-        let to_purge: BTreeSet<u64> = partly_expired
-            .filter(|segment| !segment.meta.is_shared())
-            .map(|segment| segment.meta.id)
-            .collect();
-        let mut postponed = self.postponed();
-        // The inputs of merges that do not fit on the disk. A rewrite of one of them may still fit, and free space.
-        let mut unmergeable = BTreeSet::new();
-        let mut outcome = Ok(());
-        let mut may_read_objects = true;
+    /// A compaction without enough disk space is retried later, and an unreadable segment is skipped for a while. Neither
+    /// blocks other compactions.
+    pub(crate) async fn compact(&self) -> Result<(), StoreError> {
+        let mut expired_tenants = self.running.lock().await;
+        let mut run = Run::default();
         loop {
-            // Reclaim the space freed by the previous compaction or deletion.
-            self.empty_trash().await;
-            let (mut segments, dropped, tombstones) = {
-                let state = self.state.lock();
-                (SegmentSet::clone(&state.segments), state.dropped.clone(), state.tombstones.clone())
-            };
-            segments.0.retain(|segment| {
-                !postponed.contains(&segment.meta.id) && (may_read_objects || !segment.is_tiered())
-            });
-            let is_rewrite_due = |meta: &SegmentMeta| {
-                dropped.is_rewrite_due(meta)
-                    || to_purge.contains(&meta.id)
-                    || meta.info.rows == 0 && meta.tiered.is_none() && !self.dates_retries(meta)
-            };
-            let gone = || segments.0.iter().find(|segment| is_rewrite_due(&segment.meta));
-            let merge = self.next_merge(&segments, &unmergeable);
-            let is_merge = merge.is_some();
-            let inputs = merge.or_else(|| gone().map(|segment| vec![segment.clone()]));
-            // Release the other segments, so that their files can be deleted.
-            let mut unchecked = segments.0;
-            unchecked.retain(|of| inputs.is_none() && !of.meta.is_shared() && !of.is_purged(&tombstones));
-            let inputs = match inputs {
-                Some(inputs) => inputs,
-                None if unchecked.is_empty() => return outcome,
-                None => match self.find_deleted_rows(unchecked).await? {
-                    Some(segment) => vec![segment],
-                    None => continue,
+            // Empty the trash first: that needs no free space, whereas expiring segments writes a manifest.
+            self.empty_trash().await?;
+            self.apply_retention(&mut run, &mut expired_tenants).await?;
+            let batch = match self.next_step(&mut run) {
+                None => return run.failure.map_or(Ok(()), Err),
+                Some(Step::Batch(batch)) => batch,
+                Some(Step::Search(unchecked)) => match find_deleted_rows(&self.engine, unchecked).await? {
+                    Search::Found(segment) => Batch::of(Job::rewrite(segment)),
+                    Search::Clean { bytes } => {
+                        run.charge(Purpose::Rewrite, bytes);
+                        continue;
+                    }
                 },
             };
-            if let Err(error) = self.check_compaction_space(&inputs, is_merge, &dropped).await {
-                let waiting = if is_merge { &mut unmergeable } else { &mut postponed };
-                waiting.extend(inputs.iter().map(|segment| segment.meta.id));
-                outcome = outcome.and(Err(error));
-                continue;
-            }
-            let merged = AssertUnwindSafe(self.merge(inputs.clone(), &dropped)).catch_unwind().await;
-            let merged = merged.unwrap_or_else(|_| Err(panicked("compact segments")));
-            if let Err(error) = merged {
-                self.check_open()?;
-                self.check_writable().map_err(|_| error.clone())?;
-                if inputs[0].is_tiered() {
-                    // The object store is probably unreachable, and each attempt is slow.
-                    may_read_objects = false;
-                    self.postpone(inputs.iter().map(|segment| segment.meta.id));
-                    outcome = outcome.and(Err(error));
-                    continue;
-                }
-                let unreadable = self.postpone_unreadable(inputs.clone()).await;
-                // If every input is readable, the failure has another cause: skip them all for this run.
-                let all = || inputs.iter().map(|segment| segment.meta.id).collect();
-                postponed.extend(if unreadable.is_empty() { all() } else { unreadable });
-                outcome = outcome.and(Err(error));
+            if let Err(error) = self.run_batch(&batch, &mut run).await {
+                self.engine.check_open()?;
+                self.engine.check_writable().map_err(|_| error.clone())?;
+                run.failure.get_or_insert(error);
             }
         }
     }
 
-    /// Returns the ids of the segments currently excluded from compaction.
-    pub(crate) fn postponed(&self) -> BTreeSet<u64> {
+    /// Returns whether a job is due, and has the disk space, to replace one of the unshared `segments` of a time window.
+    pub(crate) fn will_change(&self, segments: &[Arc<OpenSegment>]) -> bool {
+        let engine = &self.engine;
+        let (dropped, tombstones) = {
+            let state = engine.state.lock();
+            (state.dropped.clone(), state.tombstones.clone())
+        };
+        let rewrite =
+            segments.iter().find(|of| dropped.is_rewrite_due(&of.meta) || !of.is_purged(&tombstones));
+        if rewrite.is_some_and(|of| space::has_room_for_merge(engine, std::slice::from_ref(of), &dropped)) {
+            return true;
+        }
+        let merge = due::next_merge_in(engine, &self.without_postponed(segments));
+        merge.is_some_and(|inputs| space::has_room_for_merge(engine, &inputs, &dropped))
+    }
+
+    fn without_postponed(&self, segments: &[Arc<OpenSegment>]) -> Vec<Arc<OpenSegment>> {
         let mut postponed = self.postponed.lock();
-        postponed.retain(|_, until| *until > Instant::now());
-        postponed.keys().copied().collect()
+        postponed.release_elapsed();
+        segments.iter().filter(|segment| !postponed.has(segment)).cloned().collect()
     }
 
-    /// Reads each segment in full and temporarily excludes unreadable ones from compaction. Returns their
-    /// ids.
-    async fn postpone_unreadable(self: &Arc<Self>, segments: Vec<Arc<OpenSegment>>) -> BTreeSet<u64> {
-        let read = move || {
-            let is_unreadable = |segment: &&Arc<OpenSegment>| {
-                let read = || {
-                    let has_all_pages =
-                        |read: LoadedSegment<'_>| (0..read.pages().len()).all(|page| read.page(page).is_ok());
-                    segment.read().is_ok_and(has_all_pages) && segment.ids().is_ok()
-                };
-                !catch_unwind(AssertUnwindSafe(read)).unwrap_or(false)
-            };
-            let unreadable = segments.iter().filter(is_unreadable);
-            unreadable.map(|segment| (segment.meta.id, segment.path().display().to_string())).collect()
+    /// Fails if the store is closed.
+    async fn empty_trash(&self) -> Result<(), StoreError> {
+        let directory = self.engine.use_directory()?;
+        let engine = self.engine.clone();
+        let empty = move || {
+            let _directory = directory;
+            empty_trash(&*engine.env.disk, &engine.home.trash);
         };
-        let unreadable: Vec<(u64, String)> = self.env.tasks.blocking(read).await;
-        for (_, path) in &unreadable {
-            tracing::error!(path, "cannot read segment; excluding it from compaction for an hour");
-        }
-        self.postpone(unreadable.iter().map(|(id, _)| *id));
-        unreadable.into_iter().map(|(id, _)| id).collect()
-    }
-
-    /// Excludes segments from compaction for `POSTPONED_FOR`.
-    fn postpone(&self, segments: impl Iterator<Item = u64>) {
-        let until = Instant::now() + POSTPONED_FOR;
-        self.postponed.lock().extend(segments.map(|id| (id, until)));
-    }
-
-    async fn empty_trash(self: &Arc<Self>) {
-        let engine = self.clone();
-        self.env.tasks.blocking(move || empty_trash(&*engine.env.disk, &engine.home.trash)).await;
-    }
-
-    /// Picks the inputs of the next merge among the segments that are not `excluded`: the oldest window first, and merges that
-    /// read from the object store last.
-    fn next_merge(&self, segments: &SegmentSet, excluded: &BTreeSet<u64>) -> Option<Vec<Arc<OpenSegment>>> {
-        let mut segments = segments.clone();
-        segments.0.retain(|segment| !excluded.contains(&segment.meta.id));
-        let due = segments.windows().filter_map(|window| self.next_merge_in(window));
-        due.min_by_key(|inputs| (inputs[0].is_tiered(), inputs[0].meta.info.window))
-    }
-
-    /// Picks the inputs of the next compaction in one signal and time window, or `None` if none is due.
-    pub(crate) fn next_merge_in(&self, window: &[Arc<OpenSegment>]) -> Option<Vec<Arc<OpenSegment>>> {
-        let fan_in = self.options.compact_fan_in;
-        let bytes_max = self.options.compact_bytes_max;
-        let classes = self.size_classes(window.first()?);
-        // Tiered segments must be downloaded, so they are merged only with each other. Shared objects are
-        // never compacted.
-        let own = window.iter().filter(|segment| !segment.meta.is_shared());
-        let (tiered, local): (Vec<_>, Vec<_>) = own.partition(|segment| segment.is_tiered());
-        let is_incomplete =
-            |segment: &&Arc<OpenSegment>| classes.is_none_or(|classes| !is_complete(segment, classes));
-        let incomplete = local.iter().copied().filter(is_incomplete).collect();
-        let [tiered, local, incomplete] =
-            [tiered, local, incomplete].map(|some| some.into_iter().map(candidate).collect::<Vec<_>>());
-        // Complete segments are merged only to remove the duplicates that an install can leave.
-        let when_idle =
-            if window.iter().any(|segment| segment.meta.may_have_duplicates) { &local } else { &incomplete };
-        // A segment with no merge partner is rewritten alone to compress it.
-        let is_uncompressed = |segment: &&Arc<OpenSegment>| {
-            !segment.is_tiered() && segment.meta.summary.uncompressed_bytes == 0 && segment.meta.info.rows > 0
-        };
-        let alone = || Some(vec![window.iter().find(is_uncompressed)?.meta.id]);
-        let idle = || {
-            self.is_idle(window).then(|| pick::pick_full_compaction(when_idle, bytes_max).or_else(alone))?
-        };
-        let picked = match classes {
-            Some(classes) => classes.pick(&incomplete, fan_in),
-            None => pick::pick(&local, fan_in, bytes_max),
-        };
-        let picked = picked.or_else(idle).or_else(|| pick::pick(&tiered, fan_in, bytes_max))?;
-        Some(window.iter().filter(|segment| picked.contains(&segment.meta.id)).cloned().collect())
-    }
-
-    fn size_classes(&self, segment: &OpenSegment) -> Option<SizeClasses> {
-        (segment.meta.info.signal != Signal::Metrics)
-            .then(|| SizeClasses::new(self.options.compact_bytes_max))
-    }
-
-    /// Returns whether the result of merging `inputs` is expected to last, and therefore worth compressing.
-    fn is_final_merge(&self, inputs: &[Arc<OpenSegment>]) -> bool {
-        let bytes: u64 = inputs.iter().map(|segment| candidate(segment).bytes).sum();
-        self.is_idle(inputs)
-            || self.size_classes(&inputs[0]).is_some_and(|classes| bytes >= classes.complete_bytes)
-    }
-
-    /// Same as [`Engine::is_final_merge`], for a flush of `batch_bytes` into one window (`docs/design/storage.md`).
-    fn is_final_flush(&self, signal: Signal, batch_bytes: u64) -> bool {
-        let SizeClasses { complete_bytes, .. } = SizeClasses::new(self.options.compact_bytes_max);
-        signal != Signal::Metrics && batch_bytes >= complete_bytes / 2
-    }
-
-    /// Returns true if a time window's segments have received no new rows for `full_compaction_after`.
-    pub(crate) fn is_idle(&self, window: &[Arc<OpenSegment>]) -> bool {
-        self.is_idle_for(window, self.options.full_compaction_after)
-    }
-
-    pub(crate) fn is_idle_for(&self, window: &[Arc<OpenSegment>], time: Duration) -> bool {
-        let full_compaction_after = time.as_nanos() as u64;
-        let now = self.env.clock.now_unix_nanos();
-        // `abs_diff`, because a timestamp far in the future came from a wrong clock.
-        window.iter().all(|segment| now.abs_diff(segment.meta.added_unix_nano) >= full_compaction_after)
-    }
-
-    /// Returns whether fronts look up the request ids of a segment, to give resent records without a timestamp the time of
-    /// their first attempt (PROTOCOL, F4). Without the ids, deleted records would return with a new time.
-    fn dates_retries(&self, SegmentMeta { info, .. }: &SegmentMeta) -> bool {
-        info.signal == Signal::Logs
-            && info.window.0.abs_diff(Window::of(self.env.clock.now_unix_nanos()).0) <= 1
-    }
-
-    async fn merge(
-        self: &Arc<Self>,
-        inputs: Vec<Arc<OpenSegment>>,
-        dropped: &Arc<DroppedShards>,
-    ) -> Result<(), StoreError> {
-        let engine = self.clone();
-        let sources = inputs.clone();
-        let floors = self.state.lock().floors.clone();
-        let tombstones = self.state.lock().tombstones.clone();
-        let dropped = dropped.clone();
-        let may_be_empty = inputs.iter().any(|of| {
-            !of.is_tiered()
-                && self.dates_retries(&of.meta)
-                && (of.meta.info.rows == 0 || of.first_request(&tombstones).is_some())
-        });
-        let write = move || {
-            // Skip reading the inputs if they have no live rows.
-            if !may_be_empty && !sources.iter().any(|segment| has_rows(segment, &dropped)) {
-                return Ok(Vec::new());
-            }
-            let level = sources.iter().map(|segment| segment.meta.level).max().unwrap_or(0);
-            let level = level + u32::from(sources.len() > 1);
-            let selection = ShardSelection { shards: None, dropped: &dropped };
-            let target = Target { may_be_empty, ..Target::new(engine.new_segment_id(), level, selection) };
-            let mut written = PendingSegments::default();
-            if let Some(segment) = merge::write(&engine, &target, &sources, &floors)? {
-                written.push(segment);
-                engine.sync_segments_dir()?;
-            }
-            Ok(written.into_segments())
-        };
-        let output = self.env.tasks.blocking(write).await?;
-        let removed: BTreeSet<u64> = inputs.iter().map(|segment| segment.meta.id).collect();
-        let added: Vec<SegmentMeta> = output.iter().map(|segment| segment.meta.clone()).collect();
-        if oteld_env::mutant("merge-inputs-deleted-early") {
-            inputs.iter().for_each(|segment| drop(self.env.disk.remove_file(segment.path())));
-        }
-        self.env.disk.crash_point("compaction.before_commit");
-        let committed = self.commit_segments(removed, added, output.clone(), |state| {
-            state.counters.compactions += 1;
-        });
-        if let Err(error) = committed.await {
-            // If the disk was full, the manifest is unchanged: delete the output to free space. After any
-            // other failure the manifest may reference the output, so leave it to recovery.
-            if self.check_writable().is_ok() {
-                output.iter().for_each(|segment| segment.retire());
-            }
-            return Err(error);
-        }
-        self.env.disk.crash_point("compaction.after_commit");
+        self.engine.env.tasks.blocking(empty).await;
         Ok(())
     }
 
-    /// Removes and adds segments in one manifest commit, then makes the change visible to readers.
-    pub(crate) async fn commit_segments(
-        self: &Arc<Self>,
-        removed: BTreeSet<u64>,
-        added: Vec<SegmentMeta>,
-        opened: Vec<Arc<OpenSegment>>,
-        publish: impl FnOnce(&mut crate::engine::state::State) + Send + 'static,
+    /// Deletes the expired segments and finds the partly expired ones, unless the run has just done so.
+    async fn apply_retention(
+        &self,
+        run: &mut Run,
+        expired_tenants: &mut ExpiredTenants,
     ) -> Result<(), StoreError> {
-        // Rows that arrived after their erasure have left copies again. An unchecked segment may have had such rows.
-        let erased_max = {
-            let state = self.state.lock();
-            let segments = state.segments.0.iter().filter(|segment| removed.contains(&segment.meta.id));
-            segments.filter_map(|segment| segment.first_request(&state.tombstones)).min().map(|id| id - 1)
-        };
-        let erased_max = erased_max.unwrap_or(u64::MAX);
-        let gone = removed.clone();
-        self.commit(
-            move |manifest| {
-                manifest.erased = manifest.erased.min(erased_max);
-                manifest.segments.retain(|meta| !gone.contains(&meta.id));
-                for meta in added {
-                    manifest.next_segment = manifest.next_segment.max(meta.id + 1);
-                    manifest.segments.push(meta);
-                }
-                true
-            },
-            move |state| {
-                state.segments = Arc::new(state.segments.replace(&removed, opened));
-                state.erased = state.erased.min(erased_max);
-                state.erasure_checkpoint.iter_mut().for_each(|of| of.through = of.through.min(erased_max));
-                publish(state);
-            },
-        )
-        .await
-        .map(drop)
+        let floors = self.engine.state.lock().floors.clone();
+        let now = Instant::now();
+        if let Some((applied, at)) = &run.retention
+            && Arc::ptr_eq(applied, &floors)
+            && now - *at < RETENTION_INTERVAL
+        {
+            return Ok(());
+        }
+        run.retention = Some((floors, now));
+
+        let expired = retention::find_expired(&self.engine).await;
+        self.expired.set(expired.iter().map(|segment| DueInput::of(segment, now)));
+        if !expired.is_empty() {
+            retention::delete_expired(&self.engine, expired).await?;
+            self.expired.clear();
+            self.empty_trash().await?;
+        }
+
+        // Tiering purges shared objects.
+        let partly_expired = expired_tenants.partly_expired(&self.engine, |meta| !meta.is_shared()).await;
+        run.partly_expired = partly_expired.iter().map(|segment| segment.meta.id).collect();
+        Ok(())
     }
-}
 
-fn candidate(segment: &Arc<OpenSegment>) -> Candidate {
-    let SegmentMeta { id, level, info, summary, .. } = &segment.meta;
-    // Use the uncompressed size. Otherwise segments too large to merge would become eligible once compressed.
-    let bytes = info.bytes.saturating_add(summary.linked_bytes).max(summary.uncompressed_bytes);
-    Candidate { id: *id, level: *level, bytes }
-}
+    /// Measures the backlogs and chooses among the due work. The result references only its own segments, so that the files
+    /// of the others can be deleted.
+    fn next_step(&self, run: &mut Run) -> Option<Step> {
+        let engine = &self.engine;
+        let claimed = engine.claims.ids();
+        let (segments, dropped, tombstones) = {
+            let state = engine.state.lock();
+            (state.segments.clone(), state.dropped.clone(), state.tombstones.clone())
+        };
+        let mut mergeable = SegmentSet(self.without_postponed(&segments.0));
+        let (mut obsolete, mut unchecked): (Vec<_>, Vec<_>) = mergeable.0.iter().cloned().partition(|of| {
+            dropped.is_rewrite_due(&of.meta)
+                || run.partly_expired.contains(&of.meta.id)
+                || of.meta.info.rows == 0 && !of.is_tiered() && !engine.dates_retries(&of.meta)
+        });
+        unchecked.retain(|segment| !segment.meta.is_shared() && !segment.is_purged(&tombstones));
 
-fn is_complete(segment: &Arc<OpenSegment>, classes: SizeClasses) -> bool {
-    let SegmentMeta { info, summary, .. } = &segment.meta;
-    classes.is_complete(candidate(segment).bytes, info.shards.len(), summary.uncompressed_bytes > 0)
-        || summary.linked_bytes >= classes.complete_linked_bytes
-}
+        let now = Instant::now();
+        let inputs: Vec<_> = mergeable.windows().flat_map(|window| due::backlog_in(engine, window)).collect();
+        self.merges.set(inputs.iter().map(|segment| DueInput::of(segment, now)));
+        self.rewrites.set(obsolete.iter().chain(&unchecked).map(|segment| DueInput::of(segment, now)));
 
-/// Returns true if a segment has rows in any shard that has not been dropped.
-fn has_rows(segment: &OpenSegment, dropped: &DroppedShards) -> bool {
-    dropped.of(&segment.meta).len() < segment.meta.info.shards.len()
+        for segments in [&mut mergeable.0, &mut obsolete, &mut unchecked] {
+            segments.retain(|segment| !claimed.contains(&segment.meta.id) && !run.skipped.has(segment));
+        }
+        mergeable.0.retain(|segment| !run.unmergeable.has(segment));
+
+        // The oldest window first, because tiering waits for it. Merges that read from the object store come last.
+        let merges = mergeable.windows().filter_map(|window| due::next_merge_in(engine, window));
+        let mut merges: Vec<Job> = merges.map(|inputs| Job { purpose: Purpose::Merge, inputs }).collect();
+        merges.sort_by_key(|job| (job.is_tiered(), job.inputs[0].meta.info.window));
+        let merge = Batch::first_of(merges).map(Step::Batch);
+        let rewrite = match Batch::first_of(obsolete.into_iter().map(Job::rewrite)) {
+            Some(batch) => Some(Step::Batch(batch)),
+            None => (!unchecked.is_empty()).then_some(Step::Search(unchecked)),
+        };
+        if merge.is_none() || rewrite.is_none() {
+            (run.merged_bytes, run.rewritten_bytes) = (0, 0);
+        }
+        if run.merged_bytes > run.rewritten_bytes { rewrite } else { merge.or(rewrite) }
+    }
+
+    /// Runs a batch. If it fails, the run does not pick the same inputs next.
+    async fn run_batch(&self, batch: &Batch, run: &mut Run) -> Result<(), StoreError> {
+        let first = batch.first();
+        match batch.clone().run(&self.engine).await {
+            Ok(bytes) => {
+                run.charge(first.purpose, bytes);
+                // Only after a success, so that a run in which everything fails slowly still ends.
+                run.skipped.release_elapsed();
+                run.unmergeable.release_elapsed();
+                Ok(())
+            }
+            Err(Failure::Space(error)) => {
+                let waiting =
+                    if first.purpose == Purpose::Merge { &mut run.unmergeable } else { &mut run.skipped };
+                waiting.add(first.ids(), SKIPPED_FOR);
+                Err(error)
+            }
+            Err(Failure::Write(error)) => {
+                if self.engine.check_writable().is_ok() {
+                    self.exclude_failed(first, run).await;
+                }
+                Err(error)
+            }
+            Err(Failure::Commit(error)) => {
+                run.skipped.add(batch.ids(), SKIPPED_FOR);
+                Err(error)
+            }
+        }
+    }
+
+    async fn exclude_failed(&self, job: &Job, run: &mut Run) {
+        if job.is_tiered() {
+            // The object store is probably unreachable, and each attempt is slow.
+            let segments = self.engine.state.lock().segments.clone();
+            let tiered = segments.0.iter().filter(|segment| segment.is_tiered());
+            run.skipped.add(tiered.map(|segment| segment.meta.id), POSTPONED_FOR);
+            self.postponed.lock().add(job.ids(), POSTPONED_FOR);
+            return;
+        }
+        let unreadable = job.unreadable_inputs(&self.engine).await;
+        if unreadable.is_empty() {
+            // The failure has another cause.
+            run.skipped.add(job.ids(), SKIPPED_FOR);
+        }
+        self.postponed.lock().add(unreadable, POSTPONED_FOR);
+    }
 }

@@ -1,43 +1,50 @@
-//! The core of an open store: the state shared by its components, its locks, and the single path for manifest
-//! commits.
+//! The core of an open store: the state that its components share, and the single path for manifest commits.
+//!
+//! The background work has owners, which keep their own state: the flusher, the compactor and the tierer. They coordinate
+//! only through [`claims`] on segments, [`reservations`] of disk space and memory, and the [`directory`] guards.
+//!
+//! # Lock order
+//! A claim, the flusher's turn, [`Engine::loading`], [`Engine::manifest`], [`Engine::state`].
 
 pub(crate) mod backlog;
+pub(crate) mod claims;
+pub(crate) mod directory;
 pub(crate) mod examination;
 pub(crate) mod log_index;
 pub(crate) mod queue;
 pub(crate) mod read_back;
 pub(crate) mod request_ids;
 pub(crate) mod quarantine;
+pub(crate) mod reservations;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use oteld_columnar::batch::definition_cache::DefinitionCache;
-use oteld_columnar::model::{Signal, Tenant, Window};
+use oteld_columnar::model::{Signal, Window};
 use oteld_env::{Env, is_indeterminate};
-use oteld_types::tombstone::TombstoneVersion;
 use oteld_types::{Boot, LogPosition, ReplicaId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
-use tokio::time::Instant;
 
+use self::claims::Claims;
+use self::directory::Directory;
 use self::queue::Command;
+use self::reservations::{MergeMemory, ReservedSpace};
 use self::state::{State, WriteState};
 use crate::change_log::ChangeLog;
 use crate::engine::state::FrozenMemtable;
-use crate::error::{AppendError, StoreError, lost_text};
+use crate::error::{AppendError, StoreError, lost_text, write_error};
 use crate::manifest::Manifest;
-use crate::manifest::floors::Floors;
 use crate::manifest::log::ManifestLog;
 use crate::options::StoreOptions;
 use crate::scan::Pin;
-use crate::segment::open::{SegmentContext, record_loss};
-use crate::segment::{SegmentError, SegmentWriter};
+use crate::segment::open::{OpenSegment, SegmentContext, record_loss};
+use crate::segment::{SegmentError, SegmentMeta, SegmentWriter};
 
 /// An open store, shared by its callers and tasks.
 #[derive(Debug)]
@@ -53,76 +60,21 @@ pub(crate) struct Engine {
     pub queue: mpsc::Sender<Command>,
     pub queue_bytes: Arc<Semaphore>,
     pub position: watch::Sender<LogPosition>,
-    /// The version of the tombstones in the manifest. Those in `state` can be newer.
-    pub durable_tombstones: Mutex<TombstoneVersion>,
     /// True once a detected data loss is recorded in the manifest.
     pub loss_recorded: watch::Sender<bool>,
-    /// Held while a data loss is being recorded in the manifest.
-    pub recording_loss: tokio::sync::Mutex<()>,
-    /// Ids of unreadable segments, each with the time until which compaction skips it.
-    pub postponed: Mutex<BTreeMap<u64, Instant>>,
-    /// Wakes the flush task.
+    /// The write path's signal to the flusher that a flush may be due.
     pub wake_flush: Notify,
-    /// Wakes the compaction task.
-    pub wake_compaction: Notify,
-    /// Held while memtables are flushed.
-    pub flushing: tokio::sync::Mutex<()>,
-    /// Held while segments are compacted or deleted.
-    pub compacting: tokio::sync::Mutex<()>,
-    /// Held by the blocking task that writes a memtable's segments, even if its caller is cancelled.
-    pub writing: Arc<tokio::sync::Mutex<()>>,
-    /// Held by the blocking task that creates, renames or deletes segment files received from a peer.
-    pub receiving: Arc<tokio::sync::Mutex<()>>,
-    /// Held by the blocking task that exports selected shards for a peer.
-    pub exporting: Arc<tokio::sync::Mutex<()>>,
-    /// Serializes dropping shards with request id lookups and snapshot installs. Lock before `manifest`.
+    /// The flusher's signal to the write path, which delays appends only during a flush.
+    pub is_flushing: watch::Sender<bool>,
+    /// Serializes dropping shards with request id lookups and snapshot installs.
     pub loading: Arc<tokio::sync::Mutex<()>>,
     /// The next segment id to allocate.
     pub next_segment: AtomicU64,
     pub home: SegmentContext,
-    /// True once the object store has been checked for objects left by earlier processes.
-    pub has_seen_objects: AtomicBool,
-    pub object_verification: Mutex<ObjectVerification>,
-    /// True while disk space is low, so that idle time windows are tiered regardless of age.
-    pub is_disk_low: AtomicBool,
-    pub expired_tenants: Mutex<ExpiredTenants>,
-    /// The names of the objects that were copied from a peer's object store and have been verified.
-    pub verified_copies: Mutex<BTreeSet<String>>,
-    /// Held by tiering while it writes local files. Closing the store waits for this lock, so it is not held
-    /// during slow uploads.
-    pub tiering_files: Mutex<()>,
-    /// The data directory lock. Released on close, even if other references to the engine remain.
-    pub lock: Mutex<Option<DirectoryLock>>,
-}
-
-/// State of the periodic check that the manifest's objects exist in the object store.
-#[derive(Debug, Default)]
-pub(crate) struct ObjectVerification {
-    /// When the next check is due; `None` before the first check.
-    pub next: Option<Instant>,
-    /// The number of installs and purges at the last check. Both add objects that should be checked at once.
-    pub additions: u64,
-    /// The shared objects that a purged copy has replaced here, with the time at which a check first saw that.
-    pub superseded: BTreeMap<String, Instant>,
-    /// For each unreferenced shared object that was inspected, a tenant that was still live; `None` if unreadable.
-    pub retained_for: BTreeMap<String, Option<Tenant>>,
-}
-
-/// Caches whether each segment must be rewritten without expired tenants, which may take I/O to determine.
-#[derive(Debug, Default)]
-pub(crate) struct ExpiredTenants {
-    /// The retention floors for which the results hold.
-    pub floors: Arc<Floors>,
-    pub by_segment: BTreeMap<u64, bool>,
-}
-
-/// An exclusive lock that prevents another process from opening the data directory.
-pub(crate) struct DirectoryLock(#[allow(dead_code, reason = "held, not used")] pub Box<dyn Send + Sync>);
-
-impl std::fmt::Debug for DirectoryLock {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("DirectoryLock")
-    }
+    pub claims: Claims,
+    pub reserved_space: ReservedSpace,
+    pub merge_memory: MergeMemory,
+    pub directory: Directory,
 }
 
 /// Returns the WAL subdirectory of the data directory.
@@ -144,6 +96,29 @@ impl Engine {
     ) -> Result<SegmentWriter, SegmentError> {
         let writer = SegmentWriter::create(&*self.env.disk, path, signal, window)?;
         Ok(writer.with_classifier(self.options.record_classifier))
+    }
+
+    /// Allocates a segment id.
+    pub(crate) fn new_segment_id(&self) -> u64 {
+        self.next_segment.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Opens a newly written segment. The caller must sync the directory and commit the segment to the
+    /// manifest.
+    pub(crate) fn adopt(&self, meta: SegmentMeta, path: &Path) -> Result<Arc<OpenSegment>, StoreError> {
+        let adopted = OpenSegment::adopt(meta, path, self.home.clone());
+        adopted.map(Arc::new).map_err(|error| write_error(&error))
+    }
+
+    /// Syncs the segment directory, making new file names durable.
+    pub(crate) fn sync_segments_dir(&self) -> Result<(), StoreError> {
+        if oteld_env::mutant("no-dir-sync-of-segments") {
+            return Ok(());
+        }
+        self.env.disk.sync_dir(&segments_dir(&self.options)).map_err(|error| StoreError::Io {
+            what: "sync the segment directory".to_owned(),
+            reason: error.to_string(),
+        })
     }
 
     /// Returns a snapshot of all rows.
@@ -214,8 +189,17 @@ impl Engine {
         })
     }
 
-    /// Fails if the store is closed. Call this under the relevant lock before modifying the data directory,
-    /// which another store may open after the close.
+    /// Waits until the running flush has ended, even if another one follows at once.
+    pub(crate) async fn until_flush_ends(&self) {
+        let mut changes = self.is_flushing.subscribe();
+        let is_flushing = *changes.borrow_and_update();
+        if is_flushing {
+            // The sender lives as long as the engine.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Fails if the store is closed. A change to the data directory needs [`Engine::use_directory`] instead.
     pub(crate) fn check_open(&self) -> Result<(), StoreError> {
         if *self.state.lock().writes.borrow() == WriteState::Closed {
             Err(StoreError::Closed)
@@ -224,43 +208,11 @@ impl Engine {
         }
     }
 
-    /// Fails if fewer than `needed` bytes are free on disk. `what` names the operation in the error.
-    /// Blocking.
-    pub(crate) fn check_space(&self, what: &str, needed: u64) -> Result<(), StoreError> {
-        let error = |reason: String| StoreError::Io { what: what.to_owned(), reason };
-        let free = self.env.disk.free_bytes(&self.options.dir).map_err(|source| error(source.to_string()))?;
-        if free < needed {
-            return Err(error(format!("{free} bytes are free on the disk and {needed} are needed")));
-        }
-        Ok(())
-    }
-
     /// Freezes the active memtable between two WAL group commits.
     pub(crate) async fn freeze(&self) -> Result<Arc<FrozenMemtable>, StoreError> {
         let (reply, frozen) = oneshot::channel();
         self.queue.send(Command::Freeze(reply)).await.map_err(|_| StoreError::Closed)?;
         frozen.await.map_err(|_| StoreError::Closed)?
-    }
-
-    /// Acquires the lock that tiering needs to write local files. Fails if the store is closed.
-    pub(crate) fn lock_tiering_files(&self) -> Result<MutexGuard<'_, ()>, StoreError> {
-        let guard = self.tiering_files.lock();
-        self.check_open()?;
-        Ok(guard)
-    }
-
-    /// Waits for all in-flight changes to the data directory, then releases the directory lock.
-    pub(crate) async fn unlock(self: &Arc<Self>) {
-        let _compacting = self.compacting.lock().await;
-        let _flushing = self.flushing.lock().await;
-        let _writing = self.writing.lock().await;
-        let _naming = self.receiving.lock().await;
-        let _cutting = self.exporting.lock().await;
-        let _loading = self.loading.lock().await;
-        let _manifest = self.manifest.lock().await;
-        let engine = self.clone();
-        self.env.tasks.blocking(move || drop(engine.tiering_files.lock())).await;
-        self.lock.lock().take();
     }
 
     /// Durably records that this store has lost synced data; see [`crate::Store::lose`].
@@ -271,7 +223,6 @@ impl Engine {
 
     /// Records the first detected data loss in the manifest and makes the store read-only.
     pub(crate) async fn record_loss(self: &Arc<Self>) -> Result<(), StoreError> {
-        let _recording = self.recording_loss.lock().await;
         let found = self.home.loss.borrow().clone();
         let Some(what) = found.filter(|_| !*self.loss_recorded.borrow()) else { return Ok(()) };
         self.state.lock().fail(&lost_text(&what));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use oteld_columnar::model::Shard;
-use oteld_types::tombstone::Tombstones;
+use oteld_types::tombstone::{TombstoneVersion, Tombstones};
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -73,6 +73,8 @@ pub(crate) struct State {
     pub position: LogPosition,
     pub floors: Arc<Floors>,
     pub tombstones: Arc<Tombstones>,
+    /// The version of the tombstones in the manifest. `tombstones` can be newer.
+    pub durable_tombstones: TombstoneVersion,
     /// Same as [`Manifest::erased`](crate::manifest::Manifest::erased).
     pub erased: u64,
     pub erasure_checkpoint: Option<ErasureCheckpoint>,

@@ -64,7 +64,11 @@ pub struct StoreStatus {
 }
 
 impl StoreStatus {
-    pub(crate) fn of(state: &State, segments: &SegmentContext) -> Self {
+    pub(crate) fn of(
+        state: &State,
+        segments: &SegmentContext,
+        backlogs: BTreeMap<BackgroundWork, Backlog>,
+    ) -> Self {
         let mut rows: BTreeMap<Signal, u64> = BTreeMap::new();
         for memtable in state.memtables() {
             memtable.rows().iter().for_each(|(signal, count)| *rows.entry(*signal).or_default() += count);
@@ -103,7 +107,7 @@ impl StoreStatus {
             read_only: state.writes.borrow().read_only(),
             maintenance_error: state.counters.maintenance_errors.values().next().cloned(),
             set_aside: state.counters.quarantined,
-            backlogs: BackgroundWork::ALL.map(|work| (work, Backlog::default())).into(),
+            backlogs,
         }
     }
 }

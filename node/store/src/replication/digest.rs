@@ -12,14 +12,12 @@ use crate::error::StoreError;
 use crate::segment::open::OpenSegment;
 
 impl Engine {
-    /// Computes a digest of each shard's rows; see [`crate::Store::digests`].
+    /// Computes a digest of each shard's flushed rows; see [`crate::Store::digests`].
     pub(crate) async fn digests(
         self: &Arc<Self>,
         shards: BTreeSet<Shard>,
         before_unix_nano: u64,
     ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
-        // Flush first: segments are sorted, so they can be merged one page at a time.
-        self.flush().await?;
         let engine = self.clone();
         let digest = move || {
             let (segments, dropped, floors) = {

@@ -7,7 +7,7 @@
 //! and snapshots changes in the same step.
 //!
 //! Segments with higher ids are newer and contain only complete parts: a flush is a single commit, and the
-//! flush lock is held while the tombstone's id is chosen. An install is also a single commit. Its segments
+//! tombstone's id is chosen while no flush or merge runs. An install is also a single commit. Its segments
 //! may have lower ids, so it is rejected if one of its shards was dropped in the meantime.
 //! - Memtables are flushed first. A cancelled pull may still append a part afterwards, but that part is
 //!   complete and has its id.
@@ -22,20 +22,38 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use oteld_columnar::model::Shard;
-use tokio::sync::MutexGuard;
 
+use crate::compaction::Compactor;
+use crate::compaction::flush::{FlushTurn, Flusher};
 use crate::engine::Engine;
+use crate::engine::claims::Claim;
 use crate::error::StoreError;
 use crate::memtable::Memtable;
 
 /// A guard for dropping shards. Blocks flushes and compactions until it is consumed or dropped.
 #[derive(Debug)]
-pub struct ShardDrop<'a> {
-    engine: &'a Arc<Engine>,
-    _locks: [MutexGuard<'a, ()>; 2],
+pub struct ShardDrop {
+    engine: Arc<Engine>,
+    compactor: Arc<Compactor>,
+    claim: Claim,
+    flush_turn: Arc<FlushTurn>,
 }
 
-impl ShardDrop<'_> {
+impl ShardDrop {
+    /// Flushes, then blocks flushes and compactions so that shards can be dropped; see
+    /// [`crate::Store::prepare_drop`].
+    pub(super) async fn prepare(
+        engine: &Arc<Engine>,
+        flusher: &Flusher,
+        compactor: &Arc<Compactor>,
+    ) -> Result<ShardDrop, StoreError> {
+        // A tombstone changes the content of every segment. Claim them first, so that flushes are not blocked while a long
+        // merge finishes.
+        let claim = Claim::exclusive(engine).await?;
+        let flush_turn = flusher.flush_and_pause().await?;
+        Ok(ShardDrop { engine: engine.clone(), compactor: compactor.clone(), claim, flush_turn })
+    }
+
     /// Atomically and durably deletes the rows, request ids and cursors of `shards`. The caller must prevent
     /// concurrent appends to these shards.
     ///
@@ -43,18 +61,20 @@ impl ShardDrop<'_> {
     /// Fails on a disk error. Either nothing was deleted, or the outcome is unknown and the store is
     /// read-only until a restart.
     pub async fn drop_shards(self, shards: BTreeSet<Shard>) -> Result<(), StoreError> {
+        let ShardDrop { engine, compactor, claim, flush_turn } = self;
+
         // Taking this lock earlier could deadlock: the caller locks the epochs, which waits for appends, and
         // an append may wait for this lock. No holder of this lock waits for the epochs.
-        let loading = self.engine.loading.clone().lock_owned().await;
+        let loading = engine.loading.clone().lock_owned().await;
 
         // No file is rewritten here. A watermark hides the shards in all existing segments, while segments
         // written after a rejoin have higher numbers. Compaction reclaims the space later.
-        let below = self.engine.next_segment.load(Ordering::Relaxed);
+        let below = engine.next_segment.load(Ordering::Relaxed);
         let dropped: BTreeMap<Shard, u64> = shards.iter().map(|shard| (*shard, below)).collect();
         let published = dropped.clone();
         let gone = shards.clone();
-        self.engine.env.disk.crash_point("drop_shards.before_commit");
-        self.engine
+        engine.env.disk.crash_point("drop_shards.before_commit");
+        engine
             .commit(
                 move |manifest| {
                     manifest
@@ -67,7 +87,8 @@ impl ShardDrop<'_> {
                     true
                 },
                 move |state| {
-                    let _loading = loading;
+                    // Held until the tombstones are visible, even if the caller is cancelled.
+                    let _guards = (loading, flush_turn, claim);
                     Arc::make_mut(&mut state.cursors)
                         .values_mut()
                         .for_each(|held| held.retain(|shard, _| !shards.contains(shard)));
@@ -79,30 +100,13 @@ impl ShardDrop<'_> {
                 },
             )
             .await?;
-        self.engine.env.disk.crash_point("drop_shards.after_commit");
-        self.engine.wake_compaction.notify_one();
+        engine.env.disk.crash_point("drop_shards.after_commit");
+        compactor.wake();
         Ok(())
     }
 }
 
 impl Engine {
-    /// Flushes, then blocks flushes and compactions so that shards can be dropped; see
-    /// [`crate::Store::prepare_drop`].
-    pub(crate) async fn prepare_drop(self: &Arc<Self>) -> Result<ShardDrop<'_>, StoreError> {
-        // Take this lock first, so that flushes are not blocked while a long compaction finishes.
-        let compacting = self.compacting.lock().await;
-        let flushing = loop {
-            self.flush().await?;
-            let flushing = self.flushing.lock().await;
-            // A frozen memtable may have uncommitted segments whose ids are already allocated.
-            if self.state.lock().frozen.is_empty() {
-                break flushing;
-            }
-        };
-        self.check_open()?;
-        Ok(ShardDrop { engine: self, _locks: [compacting, flushing] })
-    }
-
     /// Returns the shards that have rows in this store.
     pub(crate) fn held_shards(&self) -> BTreeSet<Shard> {
         let state = self.state.lock();

@@ -4,7 +4,6 @@
 pub(crate) mod digest;
 pub(crate) mod drop_shards;
 mod pull;
-pub mod snapshot;
 pub(crate) mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +17,8 @@ use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedBefore;
 use crate::manifest::log_gaps::Source;
 use crate::replication::drop_shards::ShardDrop;
-use crate::replication::snapshot::{HeldIds, IncomingSegment, SegmentOffer, Snapshot};
 use crate::segment::SegmentInfo;
+use crate::snapshot::{HeldIds, IncomingSegment, SegmentOffer, Snapshot};
 use crate::store::Store;
 
 impl Store {
@@ -29,13 +28,13 @@ impl Store {
     /// # Errors
     /// Fails if the flush fails or the WAL cannot be read.
     pub async fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        self.engine().snapshot(false).await
+        self.engine().snapshot(self.flusher(), false).await
     }
 
     /// Same as [`Store::snapshot`], for a peer that has replicated nothing yet. It gets all flushed rows as segments,
     /// even those that are still in the log.
     pub async fn initial_snapshot(&self) -> Result<Snapshot, StoreError> {
-        self.engine().snapshot(true).await
+        self.engine().snapshot(self.flusher(), true).await
     }
 
     /// Returns whether a new replica of `shards` should start with [`Store::initial_snapshot`] instead of the log.
@@ -57,13 +56,7 @@ impl Store {
         segments: BTreeSet<u64>,
         shards: BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        let engine = self.engine().clone();
-        let cutting = engine.exporting.clone().lock_owned().await;
-        let cut = move || {
-            let _cutting = cutting;
-            engine.export_shards(&snapshot, &segments, &shards)
-        };
-        self.engine().env.tasks.blocking(cut).await
+        self.exporter().in_turn(move |exporter| exporter.export_shards(&snapshot, &segments, &shards)).await
     }
 
     /// Returns segments that hold the unexpired rows of `shards` in the given snapshot `segments`, each row once.
@@ -77,13 +70,9 @@ impl Store {
         segments: BTreeSet<u64>,
         shards: BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
-        let engine = self.engine().clone();
-        let exporting = engine.exporting.clone().lock_owned().await;
-        let export = move || {
-            let _exporting = exporting;
-            engine.export_for_backup(&snapshot, &segments, &shards)
-        };
-        self.engine().env.tasks.blocking(export).await
+        self.exporter()
+            .in_turn(move |exporter| exporter.export_for_backup(&snapshot, &segments, &shards))
+            .await
     }
 
     /// Returns true if a peer's segment may be worth copying: it has unexpired rows of `shards`, and this
@@ -115,6 +104,8 @@ impl Store {
         shards: BTreeSet<Shard>,
         before_unix_nano: u64,
     ) -> Result<BTreeMap<Shard, ShardDigest>, StoreError> {
+        // Segments are sorted, so they can be merged one page at a time.
+        self.flush().await?;
         self.engine().digests(shards, before_unix_nano).await
     }
 
@@ -124,7 +115,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk error or if there is not enough free space.
     pub async fn receive(&self, info: SegmentInfo) -> Result<Option<IncomingSegment>, StoreError> {
-        self.engine().receive(info).await
+        self.installer().receive(info).await
     }
 
     /// Deletes segments left over from earlier snapshot transfers. Keeps the segments that the peer has
@@ -138,7 +129,7 @@ impl Store {
         offered: &[SegmentInfo],
         later: &BTreeSet<(Signal, Window)>,
     ) -> Result<(), StoreError> {
-        self.engine().retain_received(offered, later).await
+        self.installer().retain_received(offered, later).await
     }
 
     /// Splits a peer's segments into those whose shared objects this store can reference, and those that it must
@@ -151,7 +142,7 @@ impl Store {
         offers: Vec<SegmentOffer>,
         peer_url: Option<&str>,
     ) -> Result<(Vec<SegmentOffer>, Vec<SegmentOffer>), StoreError> {
-        self.engine().split_adoptable(offers, peer_url).await
+        self.installer().split_adoptable(offers, peer_url).await
     }
 
     /// Prepares to install a peer's segment that is already in the common object store. Only its encoded
@@ -160,7 +151,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk error or if the index does not match the offered segment.
     pub async fn receive_shared(&self, offer: &SegmentOffer, end: Vec<u8>) -> Result<(), StoreError> {
-        self.engine().receive_shared(offer.clone(), end).await
+        self.installer().receive_shared(offer.clone(), end).await
     }
 
     /// Moves a segment received from a peer to the object store if it is old enough for tiering. This lets
@@ -169,7 +160,7 @@ impl Store {
     /// # Errors
     /// Fails on a disk or object store error. The segment is then still on disk or in the object store.
     pub async fn stage_received(&self, info: &SegmentInfo) -> Result<(), StoreError> {
-        self.engine().stage_received(info).await
+        self.installer().stage_received(info).await
     }
 
     /// Atomically installs the rows and request ids of `shards` from received segments. Returns the log
@@ -189,7 +180,7 @@ impl Store {
         compared: &DroppedBefore,
         source: Source,
     ) -> Result<Option<LogPosition>, StoreError> {
-        self.engine().install_received(offers, shards.clone(), compared, source).await
+        self.installer().install_received(offers, shards.clone(), compared, source).await
     }
 
     /// Returns the current tombstones of `shards`. Call before comparing data with a peer, so that the
@@ -203,13 +194,13 @@ impl Store {
         self.engine().held_shards()
     }
 
-    /// Prepares to drop shards: waits for any running compaction, then flushes. [`ShardDrop::drop_shards`]
-    /// then needs only one manifest commit.
+    /// Prepares to drop shards: waits for the running merges, but not for those that are due, and flushes.
+    /// [`ShardDrop::drop_shards`] then needs only one manifest commit.
     ///
     /// # Errors
     /// Fails if the flush fails.
-    pub async fn prepare_drop(&self) -> Result<ShardDrop<'_>, StoreError> {
-        self.engine().prepare_drop().await
+    pub async fn prepare_drop(&self) -> Result<ShardDrop, StoreError> {
+        ShardDrop::prepare(self.engine(), self.flusher(), self.compactor()).await
     }
 
     /// Returns true if this store durably holds all data of `shards` that `replica` held at log prefix

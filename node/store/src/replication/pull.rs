@@ -10,7 +10,6 @@ use oteld_columnar::model::{RequestId, Shard, Signal, Window};
 use oteld_env::Disk;
 use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 
-use crate::engine::Engine;
 use crate::engine::log_index::{LogLocation, PageError, TailEntry, TailPage};
 use crate::engine::queue::Command;
 use crate::engine::request_ids::{AbsentRequests, Check, Origin};
@@ -89,7 +88,7 @@ impl Store {
             Err((seq, error)) => {
                 // Stop serving a corrupt file, so that peers fall back to a snapshot instead of retrying.
                 if matches!(error, StoreError::Corrupt { .. }) {
-                    self.engine().abandon_log(seq).await?;
+                    self.abandon_log(seq).await?;
                 }
                 Err(error)
             }
@@ -200,15 +199,13 @@ impl Store {
         }
         Ok(())
     }
-}
 
-impl Engine {
     /// Flushes, then removes a corrupt WAL file and all earlier files from the log index. Peers then catch up
     /// from a snapshot instead of requesting the file repeatedly.
-    async fn abandon_log(self: &Arc<Self>, seq: u64) -> Result<(), StoreError> {
+    async fn abandon_log(&self, seq: u64) -> Result<(), StoreError> {
         tracing::error!(file = seq, "a WAL file is corrupt; peers will catch up from a snapshot instead");
         self.flush().await?;
-        self.state.lock().log.abandon(seq);
+        self.engine().state.lock().log.abandon(seq);
         Ok(())
     }
 }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use oteld_columnar::model::Shard;
 use oteld_env::DiskFile;
 
-use super::snapshot::receive::io;
 use crate::engine::queue::{ReceivedSegments, Reservation};
 use crate::engine::request_ids::Origin;
+use crate::engine::reservations::SpaceReservation;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedBefore;
@@ -22,6 +22,7 @@ use crate::segment::open::OpenSegment;
 use crate::segment::paths::segment_path;
 use crate::segment::trash::PendingSegments;
 use crate::segment::{AppliedId, SegmentError, SegmentFile, SegmentMeta};
+use crate::snapshot::receive::io;
 use crate::store::Store;
 
 /// A segment that is being uploaded. If it is dropped before [`SegmentUpload::install`], its file is deleted.
@@ -42,6 +43,7 @@ struct UploadFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     written: u64,
+    space: SpaceReservation,
     is_adopted: bool,
 }
 
@@ -92,12 +94,12 @@ impl Store {
         // Taken before the segment id, because a later tombstone would hide the segment.
         let compared = self.dropped_before(&shards(&id));
         let create = move || {
-            engine.check_open()?;
-            engine.check_space("receive a segment", engine.options.min_free_bytes.saturating_add(bytes))?;
+            let _directory = engine.use_directory()?;
+            let space = engine.reserve_space("receive a segment", bytes, engine.options.min_free_bytes)?;
             let segment = engine.new_segment_id();
             let path = segment_path(&segments_dir(&engine.options), segment);
             let file = engine.env.disk.open(&path, true).map_err(io("create a segment file"))?;
-            Ok(UploadFile { engine, segment, path, file, written: 0, is_adopted: false })
+            Ok(UploadFile { engine, segment, path, file, written: 0, space, is_adopted: false })
         };
         let target = self.engine().env.tasks.blocking(create).await?;
         Ok(Some(SegmentUpload { id, compared, reservation, target, verified: PendingSegments::default() }))
@@ -110,9 +112,10 @@ impl SegmentUpload {
     /// # Errors
     /// Fails on a disk error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        let UploadFile { file, written, .. } = &mut self.target;
+        let UploadFile { file, written, space, .. } = &mut self.target;
         file.write_all_at(*written, bytes).map_err(io("write an uploaded segment"))?;
         *written += bytes.len() as u64;
+        space.release(bytes.len() as u64);
         Ok(())
     }
 

@@ -1,13 +1,14 @@
 //! Combines manifest entries that point to the same object in the object store, each for different shards.
 //! Such entries arise when a replica receives its shards in several moves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use oteld_env::bound;
 
-use super::shards_of;
-use crate::engine::{Engine, segments_dir};
+use super::{Tierer, shards_of};
+use crate::engine::claims::Claim;
+use crate::engine::segments_dir;
 use crate::error::StoreError;
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::segment::SegmentMeta;
@@ -19,36 +20,38 @@ use crate::tiering::objects::failed;
 /// Maximum number of coalesced segments per manifest commit.
 const COMMIT_SEGMENTS_MAX: usize = 1000;
 
-impl Engine {
+impl Tierer {
     /// Coalesces segments that reference the same shared object into one segment each.
     pub(super) async fn coalesce_shared(self: &Arc<Self>) -> Result<(), StoreError> {
-        // Usually there is nothing to do, so check before waiting for the compaction lock.
-        if self.coalesce_candidates().is_empty() {
+        let mut several = self.coalesce_candidates();
+        if several.is_empty() {
             return Ok(());
         }
-        let _compacting = self.compacting.lock().await;
-        self.check_open()?;
-        let several = self.coalesce_candidates();
-        let dropped = self.state.lock().dropped.clone();
-        let removed: BTreeSet<u64> = several.iter().flatten().map(|segment| segment.meta.id).collect();
-        let engine = self.clone();
+        let mut claim = Claim::new(&self.engine).await?;
+        several.retain(|segments| claim.add(segments));
+        if claim.is_empty() {
+            return Ok(());
+        }
+        let dropped = self.engine.state.lock().dropped.clone();
+        let tierer = self.clone();
         let unite = move || {
-            let ends: u64 = several.iter().map(|segments| segments[0].meta.local_bytes()).sum();
-            engine.check_space("coalesce segments", engine.options.min_free_bytes.saturating_add(ends))?;
+            let engine = &tierer.engine;
+            let bytes = several.iter().map(|segments| segments[0].meta.local_bytes()).sum();
+            let _space = engine.reserve_space("coalesce segments", bytes, engine.options.min_free_bytes)?;
             let mut united = PendingSegments::default();
             for segments in several {
-                let _files = engine.lock_tiering_files()?;
-                united.push(engine.coalesce(&segments, &dropped)?);
+                engine.check_open()?;
+                united.push(tierer.coalesce(&segments, &dropped)?);
             }
             engine.sync_segments_dir()?;
-            Ok::<_, StoreError>(united.into_segments())
+            Ok::<_, StoreError>((claim, united))
         };
-        let united = self.env.tasks.blocking(unite).await?;
-        self.replace_by_shared(removed, united, 0, 0).await
+        let (claim, united) = self.engine.env.tasks.blocking(unite).await?;
+        claim.commit(united.into_segments(), |_| ()).await
     }
 
     fn coalesce_candidates(&self) -> Vec<Vec<Arc<OpenSegment>>> {
-        let segments = self.state.lock().segments.clone();
+        let segments = self.engine.state.lock().segments.clone();
         segments
             .windows()
             .flat_map(group_by_object)
@@ -61,9 +64,9 @@ impl Engine {
         segments: &[Arc<OpenSegment>],
         dropped: &DroppedShards,
     ) -> Result<Arc<OpenSegment>, StoreError> {
-        let id = self.new_segment_id();
-        let path = index_path(&segments_dir(&self.options), id);
-        let unfinished = PartialFileGuard::new(&self.home.trash, &path);
+        let id = self.engine.new_segment_id();
+        let path = index_path(&segments_dir(&self.engine.options), id);
+        let unfinished = PartialFileGuard::new(&self.engine.home.trash, &path);
         segments[0].write_index(&path).map_err(|error| failed("write a segment index", &error))?;
         unfinished.finish();
         let added_unix_nano = segments.iter().map(|segment| segment.meta.added_unix_nano).max();
@@ -75,7 +78,7 @@ impl Engine {
         if let Some(tiered) = &mut meta.tiered {
             (tiered.file, tiered.shared_for) = (id, Some(shards_of(segments, dropped)));
         }
-        Ok(Arc::new(OpenSegment::new(meta, path, self.home.clone())))
+        Ok(Arc::new(OpenSegment::new(meta, path, self.engine.home.clone())))
     }
 }
 

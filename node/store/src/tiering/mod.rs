@@ -32,19 +32,26 @@ pub(crate) mod orphans;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::{Objects, bound};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::compaction::Compactor;
+use crate::compaction::flush::Flusher;
+use crate::compaction::retention::ExpiredTenants;
 use crate::engine::Engine;
+use crate::engine::backlog::{Backlog, BacklogGauge, DueInput};
+use crate::engine::claims::Claim;
 use crate::error::{StoreError, panicked};
 use crate::manifest::dropped_shards::{DroppedBefore, DroppedShards};
 use crate::segment::open::OpenSegment;
 use crate::segment::trash::PendingSegments;
+use objects::ObjectVerification;
 use purge::PurgeState;
 use reconcile::{Progress, TieringPass};
 
@@ -67,12 +74,28 @@ const DIVERGED_SPEEDUP: u32 = 60;
 const COMMIT_WINDOWS_MAX: usize = 64;
 const COMMIT_AFTER: Duration = Duration::from_secs(60);
 
-/// State of the tiering task.
+/// The owner of a store's uploads, and of the verification and deletion of its objects.
+///
+/// A time window can wait hours for another replica's upload, so the tierer claims its segments only to commit. If another
+/// job has taken one by then, the window starts over.
+#[derive(Debug)]
+pub(crate) struct Tierer {
+    engine: Arc<Engine>,
+    flusher: Arc<Flusher>,
+    compactor: Arc<Compactor>,
+    verification: Mutex<ObjectVerification>,
+    /// True while disk space is low, so that idle time windows are tiered regardless of age.
+    is_disk_low: AtomicBool,
+    backlog: BacklogGauge,
+}
+
+/// The progress of one caller of [`Tierer::tier_next`].
 #[derive(Debug, Default)]
 pub(crate) struct TieringState {
     /// The time windows currently being tiered.
     windows: BTreeMap<(Signal, Window), PendingWindow>,
     purge: PurgeState,
+    expired_tenants: ExpiredTenants,
 }
 
 /// A time window whose rows are not all in the object store yet.
@@ -103,7 +126,17 @@ struct TieredWindow {
 
 type DueWindows = BTreeMap<(Signal, Window), Vec<Arc<OpenSegment>>>;
 
-impl Engine {
+impl Tierer {
+    pub(crate) fn new(engine: Arc<Engine>, flusher: Arc<Flusher>, compactor: Arc<Compactor>) -> Self {
+        let (verification, is_disk_low, backlog) = Default::default();
+        Tierer { engine, flusher, compactor, verification, is_disk_low, backlog }
+    }
+
+    /// A time window ages from this replica's turn to upload it.
+    pub(crate) fn backlog(&self) -> Backlog {
+        self.backlog.get()
+    }
+
     /// Tiers cold time windows to the object store until no more work is due.
     pub(crate) async fn tier(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut tiering_state = TieringState::default();
@@ -120,14 +153,14 @@ impl Engine {
         tiering_state: &mut TieringState,
     ) -> Result<Option<TieredWindows>, StoreError> {
         let Some((objects, folder)) = self.object_store() else { return Ok(None) };
-        let engine = self.clone();
-        self.env.tasks.blocking(move || engine.check_free_space()).await;
+        let tierer = self.clone();
+        self.engine.env.tasks.blocking(move || tierer.check_free_space()).await;
         let mut due = self.due_windows();
         if due.keys().any(|key| !tiering_state.windows.contains_key(key) && self.may_have_unflushed(*key)) {
             // Replicas flush at different times, so only whole windows match. A failure must not block tiering,
             // which may free the disk space that the flush lacks.
             drop(due);
-            if let Err(error) = self.flush().await {
+            if let Err(error) = self.flusher.flush().await {
                 tracing::debug!(%error, "cannot flush before tiering");
             }
             due = self.due_windows();
@@ -135,7 +168,7 @@ impl Engine {
         // Do this before any step that can fail, to release segments that have since been removed.
         self.update_pending(tiering_state, due);
         if let Err(error) = self.coalesce_shared().await {
-            self.check_open()?;
+            self.engine.check_open()?;
             tracing::warn!(%error, "cannot coalesce segments that reference the same object; will retry");
         }
         // Runs even if no window is due, so that a wrong bucket name or missing credentials are reported now,
@@ -144,7 +177,7 @@ impl Engine {
         // Defer any error: tiering should free disk space even without permission to delete objects.
         let examined = self.examine_unreferenced(&objects, &folder).await;
         let removed = self.remove_objects(&objects).await;
-        let mut ready = self.purge_next(&mut tiering_state.purge, &objects, &folder).await;
+        let mut ready = self.purge_next(tiering_state, &objects, &folder).await;
         let started = Instant::now();
         let ready_max = ready.len() + bound("shared windows", COMMIT_WINDOWS_MAX);
         while ready.len() < ready_max
@@ -177,19 +210,19 @@ impl Engine {
     }
 
     async fn reconcile_window(
-        self: &Arc<Self>,
+        &self,
         pending: &mut PendingWindow,
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<bool, StoreError> {
-        let look = TieringPass::new(self, &pending.inputs, objects, folder);
+        let look = TieringPass::new(&self.engine, &pending.inputs, objects, folder);
         let is_turn = pending.upload_at <= Instant::now() || self.is_disk_low.load(Ordering::Relaxed);
         let mut progress = std::mem::take(&mut pending.progress);
         let run = move || {
             let outcome = catch_unwind(AssertUnwindSafe(|| look.run(&mut progress, is_turn)));
             (outcome.unwrap_or_else(|_| Err(panicked("tier a window"))), progress)
         };
-        let (outcome, progress) = self.env.tasks.blocking(run).await;
+        let (outcome, progress) = self.engine.env.tasks.blocking(run).await;
         if progress.has_diverged {
             let (signal, window) = pending.inputs[0].key();
             let wait = self.takeover_after() / DIVERGED_SPEEDUP * self.rank(signal, window);
@@ -200,40 +233,31 @@ impl Engine {
     }
 
     /// Commits tiered time windows to the manifest, replacing this replica's segments with shared objects.
-    /// Not cancel safe.
-    pub(crate) async fn commit_tiered(self: &Arc<Self>, shared: TieredWindows) -> Result<(), StoreError> {
-        // Exclude compaction, so that it cannot replace an input between the check below and the commit.
-        let _compacting = self.compacting.lock().await;
-        self.check_open()?;
-
+    pub(crate) async fn commit_tiered(&self, shared: TieredWindows) -> Result<(), StoreError> {
         // The local index files must be durable before the manifest references them.
-        let engine = self.clone();
-        self.env.tasks.blocking(move || engine.sync_segments_dir()).await?;
+        let engine = self.engine.clone();
+        self.engine.env.tasks.blocking(move || engine.sync_segments_dir()).await?;
 
-        let (removed, outputs, purged) = {
-            let state = self.state.lock();
-            let known: BTreeSet<*const OpenSegment> = state.segments.0.iter().map(Arc::as_ptr).collect();
-            // Skip windows whose inputs have since been compacted, expired or dropped.
-            let is_as_it_was = |ready: &TieredWindow| {
-                ready.inputs.iter().all(|input| known.contains(&Arc::as_ptr(input)))
-                    && ready.compared == state.dropped.before(&all_shards(&ready.inputs))
-            };
-            let mut removed = BTreeSet::new();
-            let mut outputs = Vec::new();
-            let mut purged = 0;
-            for ready in shared.0.into_iter().filter(is_as_it_was) {
-                removed.extend(ready.inputs.iter().map(|segment| segment.meta.id));
-                purged += ready.inputs.iter().filter(|segment| segment.meta.is_shared()).count() as u64;
-                outputs.extend(ready.outputs.into_segments());
+        let mut claim = Claim::new(&self.engine).await?;
+        let dropped = self.engine.state.lock().dropped.clone();
+        let mut outputs = Vec::new();
+        let mut moved = 0_u64;
+        let mut purged = 0_u64;
+        for ready in shared.0 {
+            // Skip windows whose inputs have since been compacted, expired or dropped, or are about to be.
+            if ready.compared != dropped.before(&all_shards(&ready.inputs)) || !claim.add(&ready.inputs) {
+                continue;
             }
-            (removed, outputs, purged)
-        };
-        if removed.is_empty() {
+            for input in &ready.inputs {
+                *if input.meta.is_shared() { &mut purged } else { &mut moved } += 1;
+            }
+            outputs.extend(ready.outputs.into_segments());
+        }
+        if claim.is_empty() {
             return Ok(());
         }
 
-        self.env.disk.crash_point("tiering.before_commit");
-        let moved = removed.len() as u64 - purged;
+        self.engine.env.disk.crash_point("tiering.before_commit");
         if moved > 0 {
             tracing::info!(segments = moved, "tiered segments to the object store");
         }
@@ -243,72 +267,40 @@ impl Engine {
                 "replaced shared objects by copies without expired or deleted rows"
             );
         }
-        self.replace_by_shared(removed, outputs, moved, purged).await
-    }
-
-    /// Replaces the `removed` segments with `outputs`, whose rows are in the object store.
-    async fn replace_by_shared(
-        self: &Arc<Self>,
-        removed: BTreeSet<u64>,
-        outputs: Vec<Arc<OpenSegment>>,
-        moved: u64,
-        purged: u64,
-    ) -> Result<(), StoreError> {
-        let added = outputs.iter().map(|segment| segment.meta.clone()).collect();
-        let committed = self.commit_segments(removed, added, outputs.clone(), move |state| {
+        let committed = claim.commit(outputs, move |state| {
             state.counters.tierings += moved;
             // Erasure must not see the new segments together with a listing that seems current.
             state.counters.purges += purged;
         });
-        let committed = committed.await;
-        // After any failure other than a full disk, the manifest may reference the objects, so leave them to
-        // recovery.
-        if committed.is_err() && self.check_writable().is_ok() {
-            outputs.iter().for_each(|segment| segment.retire());
-        }
-        committed
+        committed.await
     }
 
     /// Returns the unshared segments of each time window that is due for tiering: old enough, idle and with
-    /// no compaction pending.
+    /// no compaction pending. Does not wait for a compaction that lacks disk space: tiering may free it.
     fn due_windows(&self) -> DueWindows {
-        let (segments, dropped, tombstones) = {
-            let state = self.state.lock();
-            (state.segments.clone(), state.dropped.clone(), state.tombstones.clone())
-        };
-        let postponed = self.postponed();
-        // Do not wait for a compaction that lacks disk space: tiering may free it.
-        let has_space = |inputs: Vec<Arc<OpenSegment>>| self.check_merge_space(&inputs, &dropped).is_ok();
-        let is_due = |window: &&[Arc<OpenSegment>]| {
-            let own = || window.iter().filter(|segment| !segment.meta.is_shared());
-            let is_merged = || {
-                let segments = own().filter(|segment| !postponed.contains(&segment.meta.id));
-                self.next_merge_in(&segments.cloned().collect::<Vec<_>>()).is_some_and(has_space)
-            };
-            let is_rewritten = || {
-                let due = own().find(|of| dropped.is_rewrite_due(&of.meta) || !of.is_purged(&tombstones));
-                due.is_some_and(|segment| has_space(vec![segment.clone()]))
-            };
-            let is_quiet = || {
-                let factor = if own().count() < window.len() { LATE_FACTOR } else { 1 };
-                self.is_idle_for(window, self.options.full_compaction_after * factor)
-            };
-            // Checked first, because most windows were tiered long ago.
-            own().next().is_some()
+        let engine = &self.engine;
+        let segments = engine.state.lock().segments.clone();
+        let claimed = engine.claims.ids();
+        let mut due = DueWindows::new();
+        for window in segments.windows() {
+            let own: Vec<_> = window.iter().filter(|segment| !segment.meta.is_shared()).cloned().collect();
+            let factor = if own.len() < window.len() { LATE_FACTOR } else { 1 };
+            // Most windows were tiered long ago, so the first condition rules them out.
+            let is_due = !own.is_empty()
                 && self.is_cold(window[0].meta.info.window)
-                && is_quiet()
-                && !is_rewritten()
-                && !is_merged()
-        };
-        let own = |window: &[Arc<OpenSegment>]| {
-            window.iter().filter(|segment| !segment.meta.is_shared()).cloned().collect()
-        };
-        segments.windows().filter(is_due).map(|window| (window[0].key(), own(window))).collect()
+                && engine.is_idle_for(window, engine.options.full_compaction_after * factor)
+                && !own.iter().any(|segment| claimed.contains(&segment.meta.id))
+                && !self.compactor.will_change(&own);
+            if is_due {
+                due.insert(window[0].key(), own);
+            }
+        }
+        due
     }
 
     /// Returns whether a memtable may have rows of a time window. Only a flush can tell for certain.
     fn may_have_unflushed(&self, (signal, window): (Signal, Window)) -> bool {
-        let state = self.state.lock();
+        let state = self.engine.state.lock();
         state.memtable.overlaps(signal, window)
             || state.frozen.iter().any(|frozen| frozen.memtable.overlaps(signal, window))
     }
@@ -318,7 +310,7 @@ impl Engine {
     fn update_pending(&self, tiering_state: &mut TieringState, due: DueWindows) {
         tiering_state.windows.retain(|key, _| due.contains_key(key));
         let now = Instant::now();
-        let dropped = self.state.lock().dropped.clone();
+        let dropped = self.engine.state.lock().dropped.clone();
         for ((signal, window), inputs) in due {
             let compared = dropped.before(&all_shards(&inputs));
             let known = tiering_state.windows.get(&(signal, window));
@@ -338,20 +330,21 @@ impl Engine {
                 PendingWindow { upload_at, next: now, backoff, failure, inputs, compared, progress };
             tiering_state.windows.insert((signal, window), pending);
         }
+        self.backlog.set(tiering_state.windows.values().flat_map(PendingWindow::due_inputs));
     }
 
     /// Returns this replica's zero-based rank in a time window's upload order, among the replicas with which
     /// it shares shards.
     fn rank(&self, signal: Signal, window: Window) -> u32 {
         let hash = |replica| xxh3_64(format!("{}-{}-{replica}", signal.name(), window.0).as_bytes());
-        let own = hash(self.replica);
-        let state = self.state.lock();
+        let own = hash(self.engine.replica);
+        let state = self.engine.state.lock();
         let peers = state.cursors.iter().filter(|(_, shards)| !shards.is_empty());
         peers.filter(|(replica, _)| hash(**replica) < own).count() as u32
     }
 
     fn takeover_after(&self) -> Duration {
-        self.options.tiering.as_ref().map_or(Duration::ZERO, |tiering| tiering.takeover_after)
+        self.engine.options.tiering.as_ref().map_or(Duration::ZERO, |tiering| tiering.takeover_after)
     }
 }
 
@@ -369,6 +362,10 @@ impl TieringState {
 }
 
 impl PendingWindow {
+    fn due_inputs(&self) -> impl Iterator<Item = DueInput> {
+        self.inputs.iter().map(|segment| DueInput::of(segment, self.upload_at))
+    }
+
     /// Schedules the next tiering pass, with exponential backoff. The backoff is longer after a failure.
     fn wait(&mut self, turn: Duration, failure: Option<StoreError>) {
         let poll = turn / POLLS_PER_TAKEOVER;

@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use oteld_columnar::model::{Tenant, Window};
 use oteld_env::{Object, Objects};
+use oteld_types::Boot;
 use tokio::time::Instant;
 
+use super::Tierer;
 use crate::compaction::merge::segment_read_error;
 use crate::compaction::retention::EXPIRY_GRACE_NANOS;
 use crate::engine::Engine;
@@ -34,6 +36,19 @@ const INSPECTED_MAX: usize = 64;
 
 /// Disk space is considered low below this multiple of `min_free_bytes`.
 const LOW_SPACE_FACTOR: u64 = 4;
+
+/// State of the periodic check that the manifest's objects exist in the object store.
+#[derive(Debug, Default)]
+pub(super) struct ObjectVerification {
+    /// When the next check is due; `None` before the first check.
+    next: Option<Instant>,
+    /// The number of installs and purges at the last check. Both add objects that should be checked at once.
+    additions: u64,
+    /// The shared objects that a purged copy has replaced here, with the time at which a check first saw that.
+    superseded: BTreeMap<String, Instant>,
+    /// For each unreferenced shared object that was inspected, a tenant that was still live; `None` if unreadable.
+    retained_for: BTreeMap<String, Option<Tenant>>,
+}
 
 /// A segment that has been uploaded but not committed. Dropping this value schedules the object for deletion.
 pub(crate) struct UploadedSegment {
@@ -67,53 +82,48 @@ impl Drop for UploadGuard {
     }
 }
 
-impl Engine {
+impl Tierer {
     /// Uploads a segment as a private object of this replica. Object names are never reused, so a delayed
     /// delete cannot hit a newer object (PROTOCOL, failure 9).
     pub(crate) async fn upload(
-        self: &Arc<Self>,
+        &self,
         segment: Arc<OpenSegment>,
         objects: Arc<dyn Objects>,
         folder: &str,
     ) -> Result<UploadedSegment, StoreError> {
-        let file = self.new_segment_id();
-        let name = format!("{folder}/{}", self.object_name(file));
+        let file = self.engine.new_segment_id();
+        let name = format!("{folder}/{}", object_name(self.engine.boot, file));
         let object = Object { name: name.clone(), bytes: segment.meta.info.bytes };
-        let guard = UploadGuard { engine: self.clone(), name, is_kept: false };
+        let guard = UploadGuard { engine: self.engine.clone(), name, is_kept: false };
         let source = segment.clone();
         let what = object.clone();
-        let guard = self.env.tasks.blocking(move || write(&source, &*objects, &what).map(|()| guard)).await?;
-        self.env.disk.crash_point("tiering.uploaded");
+        let guard =
+            self.engine.env.tasks.blocking(move || write(&source, &*objects, &what).map(|()| guard)).await?;
+        self.engine.env.disk.crash_point("tiering.uploaded");
         Ok(UploadedSegment { segment, object, file, guard })
-    }
-
-    /// Returns the last path component of an object name, made of the boot and the file number. The boot's nonce
-    /// distinguishes processes that started from copies of one data directory.
-    pub(super) fn object_name(&self, file: u64) -> String {
-        format!("{:010}-{:016x}-{file:020}.seg", self.boot.counter, self.boot.nonce)
     }
 
     /// Returns the object store and this replica's folder in it, or `None` if no object store is configured
     /// or the cluster id is unknown.
     pub(crate) fn object_store(&self) -> Option<(Arc<dyn Objects>, String)> {
-        let cluster = self.state.lock().cluster?;
-        Some((self.home.objects.clone()?, objects_folder(cluster, self.replica)))
+        let cluster = self.engine.state.lock().cluster?;
+        Some((self.engine.home.objects.clone()?, objects_folder(cluster, self.engine.replica)))
     }
 
     /// Returns true if `window` is old enough to be tiered. While disk space is low, every time window
     /// qualifies.
     pub(crate) fn is_cold(&self, window: Window) -> bool {
-        let after = self.options.tiering.as_ref().map(|tiering| tiering.after.as_nanos() as u64);
-        let now = self.env.clock.now_unix_nanos();
+        let after = self.engine.options.tiering.as_ref().map(|tiering| tiering.after.as_nanos() as u64);
+        let now = self.engine.env.clock.now_unix_nanos();
         let is_old = |after| window.start_unix_nano().saturating_add(after) <= now;
         after.is_some_and(|after| is_old(after) || self.is_disk_low.load(Ordering::Relaxed))
     }
 
     /// Updates the flag that indicates low disk space. Blocking.
     pub(super) fn check_free_space(&self) {
-        let free = self.env.disk.free_bytes(&self.options.dir);
+        let free = self.engine.env.disk.free_bytes(&self.engine.options.dir);
         let is_short =
-            free.is_ok_and(|free| free < self.options.min_free_bytes.saturating_mul(LOW_SPACE_FACTOR));
+            free.is_ok_and(|free| free < self.engine.options.min_free_bytes.saturating_mul(LOW_SPACE_FACTOR));
         if is_short && !self.is_disk_low.swap(is_short, Ordering::Relaxed) {
             tracing::warn!("disk space is low; tiering all idle windows regardless of their age");
         }
@@ -127,29 +137,29 @@ impl Engine {
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<(), StoreError> {
-        let engine = self.clone();
+        let tierer = self.clone();
         let objects = objects.clone();
         let folder = folder.to_owned();
         let verify = move || {
-            let mut last = engine.object_verification.lock();
-            let additions = engine.state.lock().counters.object_additions();
+            let mut last = tierer.verification.lock();
+            let additions = tierer.engine.state.lock().counters.object_additions();
             if last.next.is_some_and(|next| Instant::now() < next) && last.additions == additions {
                 return Ok(());
             }
-            let own = engine.compare_objects(&*objects, &folder, Ownership::Own)?;
-            let shared = engine.compare_objects(&*objects, &folder, Ownership::Shared)?;
-            engine.check_store(&*objects, &folder, &own, &shared)?;
-            engine.discard_unreferenced(&own, &shared);
-            let has_new_fault = engine.record_faults(&own) | engine.record_faults(&shared);
-            let has_more = engine.discard_expired(&objects, &shared, &mut last.retained_for);
+            let own = tierer.compare_objects(&*objects, &folder, Ownership::Own)?;
+            let shared = tierer.compare_objects(&*objects, &folder, Ownership::Shared)?;
+            tierer.check_store(&*objects, &folder, &own, &shared)?;
+            tierer.discard_unreferenced(&own, &shared, last.next.is_none());
+            let has_new_fault = tierer.record_faults(&own) | tierer.record_faults(&shared);
+            let has_more = tierer.discard_expired(&objects, &shared, &mut last.retained_for);
             let next =
                 Instant::now() + if has_new_fault || has_more { RECHECK_DELAY } else { VERIFY_INTERVAL };
-            last.superseded = engine.discard_superseded(&shared, &last.superseded);
-            let deletions = last.superseded.values().map(|since| *since + engine.takeover_after());
+            last.superseded = tierer.discard_superseded(&shared, &last.superseded);
+            let deletions = last.superseded.values().map(|since| *since + tierer.takeover_after());
             (last.next, last.additions) = (deletions.chain([next]).min(), additions);
             Ok(())
         };
-        self.env.tasks.blocking(verify).await
+        self.engine.env.tasks.blocking(verify).await
     }
 
     /// Fails if every object referenced by the manifest is missing from the object store.
@@ -170,7 +180,7 @@ impl Engine {
         {
             // This is the right object store, so the rows are lost, although the local indexes still claim
             // them.
-            record_loss(&self.home.loss, || {
+            record_loss(&self.engine.home.loss, || {
                 "this replica's objects were deleted from the object store, probably as orphans".to_owned()
             });
         }
@@ -182,22 +192,22 @@ impl Engine {
         Err(failed("use the object store", &reason))
     }
 
-    /// Schedules unreferenced objects for deletion: private objects left by this replica's earlier processes,
-    /// and shared objects of expired time windows (such as uploads whose response was lost).
-    fn discard_unreferenced(&self, own: &ListingDiff, shared: &ListingDiff) {
+    /// Schedules unreferenced objects for deletion: at the first check, private objects left by this replica's earlier
+    /// processes, and always shared objects of expired time windows (such as uploads whose response was lost).
+    fn discard_unreferenced(&self, own: &ListingDiff, shared: &ListingDiff, is_first_check: bool) {
         // Lock order: state before trash, because segments dropped under the state lock add their objects to
         // the trash.
         let (floors, nonces) = {
-            let state = self.state.lock();
+            let state = self.engine.state.lock();
             (state.floors.clone(), state.nonces.clone())
         };
-        let mut trash = self.home.object_trash.lock();
-        if !self.has_seen_objects.swap(true, Ordering::Relaxed) {
+        let mut trash = self.engine.home.object_trash.lock();
+        if is_first_check {
             // Only earlier boots of this directory: a successor process may already be uploading during this check,
             // and the directory may be a copy.
             let is_earlier = |name: &&String| {
                 boot_of(name).is_some_and(|(counter, nonce)| {
-                    counter < self.boot.counter && nonces.get(&counter) == Some(&nonce)
+                    counter < self.engine.boot.counter && nonces.get(&counter) == Some(&nonce)
                 })
             };
             trash.extend(own.unreferenced().filter(is_earlier).cloned());
@@ -218,7 +228,7 @@ impl Engine {
         shared: &ListingDiff,
         retained_for: &mut BTreeMap<String, Option<Tenant>>,
     ) -> bool {
-        let floors = self.state.lock().floors.clone();
+        let floors = self.engine.state.lock().floors.clone();
         retained_for.retain(|name, _| shared.size_of(name).is_some());
         let mut inspected = 0;
         for object in shared.found.iter().filter(|object| !shared.before.contains_key(&object.name)) {
@@ -241,13 +251,13 @@ impl Engine {
             // Remember one live tenant per object, so that it is not opened again until that tenant expires.
             // `None` marks an unreadable object, which is kept.
             let location =
-                SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
+                SegmentLocation::whole_object(self.engine.env.disk.clone(), objects.clone(), object.clone());
             let file = SegmentFile::open_at(&location);
             objects.invalidate(object, 0..object.bytes);
             let live_tenant =
                 |file: SegmentFile| file.groups().iter().map(|group| &group.tenant).find(is_live).cloned();
             match file.map(live_tenant) {
-                Ok(None) => drop(self.home.object_trash.lock().insert(object.name.clone())),
+                Ok(None) => drop(self.engine.home.object_trash.lock().insert(object.name.clone())),
                 Ok(live) => drop(retained_for.insert(object.name.clone(), live)),
                 Err(error) if skip_unreadable(object, &error).is_ok() => {
                     drop(retained_for.insert(object.name.clone(), None))
@@ -269,7 +279,7 @@ impl Engine {
         let is_intact = |copy: &Object| {
             Lineage::of(&copy.name).rows == 0
                 || shared.size_of(&copy.name) == Some(copy.bytes)
-                    && self.home.faults.get(&copy.name).is_none()
+                    && self.engine.home.faults.get(&copy.name).is_none()
         };
         let referenced = Vec::from_iter(shared.referenced.values().cloned());
         let now = Instant::now();
@@ -286,7 +296,7 @@ impl Engine {
             }
             let since = known.get(name).map_or(now, |since| now.min(*since));
             if now - since >= self.takeover_after() {
-                self.home.object_trash.lock().insert(name.clone());
+                self.engine.home.object_trash.lock().insert(name.clone());
             } else {
                 waiting.insert(name.clone(), since);
             }
@@ -298,7 +308,7 @@ impl Engine {
     fn record_faults(&self, diff: &ListingDiff) -> bool {
         let mut has_new_fault = false;
         for object in diff.referenced.values() {
-            let known = self.home.faults.get(&object.name);
+            let known = self.engine.home.faults.get(&object.name);
             let fault = match diff.size_of(&object.name) {
                 None if diff.is_replaced(object) || Lineage::of(&object.name).rows == 0 => known,
                 None => Some(ObjectFault::Missing),
@@ -308,7 +318,7 @@ impl Engine {
             };
             if fault != known {
                 has_new_fault |= fault.is_some();
-                self.home.faults.set(&object.name, fault);
+                self.engine.home.faults.set(&object.name, fault);
             }
         }
         has_new_fault
@@ -335,9 +345,9 @@ impl Engine {
     /// Returns the objects referenced by the manifest or the staging area, by name.
     pub(super) fn referenced_objects(&self, whose: Ownership) -> BTreeMap<String, Object> {
         // Read the staging area first, so that a concurrently installed object is not missed.
-        let staged = if whose == Ownership::Own { self.home.staging.objects() } else { Vec::new() };
+        let staged = if whose == Ownership::Own { self.engine.home.staging.objects() } else { Vec::new() };
         let (segments, floors) = {
-            let state = self.state.lock();
+            let state = self.engine.state.lock();
             (state.segments.clone(), state.floors.clone())
         };
         // Another replica may already have deleted an expired shared object.
@@ -353,22 +363,19 @@ impl Engine {
     /// Returns the objects that this store has stopped using, and that may still exist; `None` if the object store has not
     /// been listed since the last purge. Blocking.
     pub(crate) fn obsolete_objects(&self) -> Option<BTreeSet<String>> {
-        let last = self.object_verification.lock();
-        let additions = self.state.lock().counters.object_additions();
+        let last = self.verification.lock();
+        let additions = self.engine.state.lock().counters.object_additions();
         (last.next.is_some() && last.additions == additions)
-            .then(|| last.superseded.keys().chain(&*self.home.object_trash.lock()).cloned().collect())
+            .then(|| last.superseded.keys().chain(&*self.engine.home.object_trash.lock()).cloned().collect())
     }
 
     /// Deletes the objects that are scheduled for deletion.
-    pub(crate) async fn remove_objects(
-        self: &Arc<Self>,
-        objects: &Arc<dyn Objects>,
-    ) -> Result<(), StoreError> {
-        let names: Vec<String> = self.home.object_trash.lock().iter().cloned().collect();
+    pub(super) async fn remove_objects(&self, objects: &Arc<dyn Objects>) -> Result<(), StoreError> {
+        let names: Vec<String> = self.engine.home.object_trash.lock().iter().cloned().collect();
         if names.is_empty() {
             return Ok(());
         }
-        let engine = self.clone();
+        let engine = self.engine.clone();
         let objects = objects.clone();
         let remove = move || {
             let mut outcome = Ok(());
@@ -385,7 +392,7 @@ impl Engine {
             }
             outcome
         };
-        self.env.tasks.blocking(remove).await
+        self.engine.env.tasks.blocking(remove).await
     }
 }
 
@@ -435,6 +442,12 @@ pub(crate) fn size_in(listing: &[Object], name: &str) -> Option<u64> {
 /// Confirms with a direct read that an object is missing, since listings may be stale.
 fn is_gone(objects: &dyn Objects, object: &Object) -> bool {
     objects.read_uncached(object, 0, &mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+/// Returns the last path component of an object name, made of the boot and the file number. The boot's nonce
+/// distinguishes processes that started from copies of one data directory.
+pub(super) fn object_name(boot: Boot, file: u64) -> String {
+    format!("{:010}-{:016x}-{file:020}.seg", boot.counter, boot.nonce)
 }
 
 /// Parses the uploader's boot counter and nonce from the name of a private object.

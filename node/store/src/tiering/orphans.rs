@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use oteld_types::ReplicaId;
 
+use super::Tierer;
 use super::objects::{LIST_OBJECTS, failed};
-use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::segment::location::objects_folder;
 
@@ -22,7 +22,7 @@ pub struct ReplicaObjects {
     pub bytes: u64,
 }
 
-impl Engine {
+impl Tierer {
     /// Returns each replica's object store usage; see [`crate::Store::objects_by_replica`].
     pub(crate) async fn objects_by_replica(&self) -> Result<Vec<ReplicaObjects>, StoreError> {
         let mut replicas: BTreeMap<u128, ReplicaObjects> = BTreeMap::new();
@@ -43,14 +43,16 @@ impl Engine {
         objects_max: usize,
     ) -> Result<ReplicaObjects, StoreError> {
         let mut removed = ReplicaObjects { replica, objects: 0, bytes: 0 };
-        let cluster = self.state.lock().cluster;
-        let Some((objects, cluster)) = self.home.objects.clone().zip(cluster) else { return Ok(removed) };
-        if replica == self.replica {
+        let cluster = self.engine.state.lock().cluster;
+        let Some((objects, cluster)) = self.engine.home.objects.clone().zip(cluster) else {
+            return Ok(removed);
+        };
+        if replica == self.engine.replica {
             return Err(failed("delete the objects of this replica", &"the replica is in use"));
         }
         let listed = objects.clone();
         let folder = objects_folder(cluster, replica);
-        let found = self.env.tasks.blocking(move || listed.list(&folder)).await;
+        let found = self.engine.env.tasks.blocking(move || listed.list(&folder)).await;
         let mut found = found.map_err(|error| failed(LIST_OBJECTS, &error))?;
         found.retain(|object| replica_of(&object.name) == Some(replica.0));
         found.truncate(objects_max);
@@ -58,7 +60,7 @@ impl Engine {
             let removals = some.iter().map(|object| {
                 let objects = objects.clone();
                 let name = object.name.clone();
-                self.env.tasks.blocking(move || objects.remove(&name))
+                self.engine.env.tasks.blocking(move || objects.remove(&name))
             });
             try_join_all(removals)
                 .await

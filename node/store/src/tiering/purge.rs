@@ -13,7 +13,10 @@ use oteld_types::tombstone::{TombstoneVersion, Tombstones};
 use tokio::time::Instant;
 
 use super::objects::{LIST_OBJECTS, failed, skip_unreadable, write};
-use super::{COMMIT_AFTER, COMMIT_WINDOWS_MAX, POLLS_PER_TAKEOVER, TieredWindow, all_shards, shards_of};
+use super::{
+    COMMIT_AFTER, COMMIT_WINDOWS_MAX, POLLS_PER_TAKEOVER, TieredWindow, Tierer, TieringState, all_shards,
+    shards_of,
+};
 use crate::compaction::digest::add_window;
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::compaction::retention::split_tenants;
@@ -54,15 +57,16 @@ pub(super) struct PurgePass {
     has_verified: bool,
 }
 
-impl Engine {
+impl Tierer {
     /// Prepares the replacement of some shared objects that have expired tenants or deleted rows. Cancel safe.
     pub(super) async fn purge_next(
-        self: &Arc<Self>,
-        state: &mut PurgeState,
+        &self,
+        tiering_state: &mut TieringState,
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Vec<TieredWindow> {
-        let mut pass = PurgePass::new(self, objects);
+        let TieringState { purge: state, expired_tenants, .. } = tiering_state;
+        let mut pass = PurgePass::new(&self.engine, objects);
         let tombstones = pass.tombstones.clone();
         if std::mem::replace(&mut state.version, tombstones.version) != tombstones.version {
             state.rejected.clear();
@@ -71,8 +75,8 @@ impl Engine {
         if state.next_poll.is_some_and(|at| Instant::now() < at) {
             return Vec::new();
         }
-        let mut due = self.partly_expired().await;
-        let segments = self.state.lock().segments.clone();
+        let mut due = expired_tenants.partly_expired(&self.engine, SegmentMeta::is_shared).await;
+        let segments = self.engine.state.lock().segments.clone();
         due.extend(segments.0.iter().filter(|segment| !segment.is_purged(&tombstones)).cloned());
         drop(segments);
         due.retain(|segment| segment.meta.is_shared());
@@ -106,9 +110,9 @@ impl Engine {
             }
             (pass.state, pass.ready, pass.has_verified)
         };
-        let (next, ready, has_verified) = self.env.tasks.blocking(run).await;
+        let (next, ready, has_verified) = self.engine.env.tasks.blocking(run).await;
         *state = next;
-        if has_verified && let Err(error) = self.commit_purged_versions().await {
+        if has_verified && let Err(error) = self.engine.commit_purged_versions().await {
             state.failure = Some(error);
         }
 
@@ -259,15 +263,15 @@ impl PurgePass {
     /// Uploads a copy of `segment` without its expired tenants and deleted rows.
     fn rewrite(&self, segment: &Arc<OpenSegment>) -> Result<Option<TieredWindow>, StoreError> {
         let engine = &self.engine;
-        let needed = engine.options.min_free_bytes.saturating_add(segment.meta.info.bytes);
-        engine.check_space("purge an object", needed)?;
         // Other replicas use the shards that this one does not.
         let whole = [Arc::new(segment.with_all_shards())];
         let selection = ShardSelection { shards: None, dropped: &DroppedShards::default() };
         // Whole tenants only: all copies must have the same rows of the tenants that they keep.
         let floors = self.floors.rounded_to_windows();
         let copy = {
-            let _files = engine.lock_tiering_files()?;
+            let bytes = segment.meta.info.bytes;
+            let _space = engine.reserve_space("purge an object", bytes, engine.options.min_free_bytes)?;
+            let _directory = engine.use_directory()?;
             // Other replicas learn from an empty copy that the original is no longer needed.
             let target = Target::new(engine.new_segment_id(), segment.meta.level, selection);
             merge::write(engine, &Target { may_be_empty: true, ..target }, &whole, &floors)?
@@ -317,7 +321,7 @@ impl PurgePass {
         let path = index_path(&segments_dir(&engine.options), id);
         let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
         let end_start = {
-            let _files = engine.lock_tiering_files()?;
+            let _directory = engine.use_directory()?;
             file.write_index(&*engine.env.disk, &path)
                 .map_err(|error| failed("write a segment index", &error))?
         };

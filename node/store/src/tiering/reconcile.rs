@@ -19,7 +19,7 @@ use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::paths::index_path;
 use crate::segment::trash::{PartialFileGuard, PendingSegments};
 use crate::segment::{AppliedId, SegmentError, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
-use crate::tiering::objects::{LIST_OBJECTS, failed, skip_unreadable, write};
+use crate::tiering::objects::{LIST_OBJECTS, failed, object_name, skip_unreadable, write};
 
 /// Number of failed reads after which another replica's object is skipped.
 const READ_ATTEMPTS_MAX: u32 = 3;
@@ -195,7 +195,7 @@ impl TieringPass {
         let path = index_path(&segments_dir(&engine.options), number);
         let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
         let end_start = {
-            let _files = engine.lock_tiering_files()?;
+            let _directory = engine.use_directory()?;
             file.write_index(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
         };
         let segment = |shared_for: &BTreeSet<Shard>, home| {
@@ -290,13 +290,11 @@ impl TieringPass {
         let options = &self.engine.options;
         let free = self.engine.env.disk.free_bytes(&options.dir);
         let free = free.map_err(|error| failed("determine the free disk space", &error))?;
+        let free = free.saturating_sub(self.engine.reserved_space.bytes());
         // May use space reserved for appends, because tiering frees disk space.
         let bytes_max =
             options.compact_bytes_max.min(free.saturating_sub(options.min_free_bytes).max(free / 4));
-        let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
-        for (shard, of) in self.inputs.iter().flat_map(|segment| segment.shard_bytes()) {
-            *bytes.entry(shard).or_default() += of;
-        }
+        let bytes = self.shard_bytes();
         let mut next = BTreeSet::new();
         let mut sum = 0;
         for shard in left {
@@ -307,6 +305,14 @@ impl TieringPass {
             next.insert(shard);
         }
         Ok(next)
+    }
+
+    fn shard_bytes(&self) -> BTreeMap<Shard, u64> {
+        let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
+        for (shard, of) in self.inputs.iter().flat_map(|segment| segment.shard_bytes()) {
+            *bytes.entry(shard).or_default() += of;
+        }
+        bytes
     }
 
     /// Returns true if the input is a single segment that contains only `shards`, so it can be uploaded
@@ -326,7 +332,9 @@ impl TieringPass {
             let level = self.inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
             let selection = ShardSelection { shards: Some(shards), dropped: &self.dropped };
             let target = Target::new(engine.new_segment_id(), level, selection);
-            let _files = engine.lock_tiering_files()?;
+            let bytes = self.shard_bytes();
+            let _space = engine.reserved_space.take(shards.iter().filter_map(|shard| bytes.get(shard)).sum());
+            let _directory = engine.use_directory()?;
             let Some(cut) = merge::write(engine, &target, &self.inputs, &self.floors)? else {
                 return Ok(None);
             };
@@ -335,7 +343,7 @@ impl TieringPass {
             cut
         };
         let number = engine.new_segment_id();
-        let name = format!("{}/{}-{}", self.folder, engine.replica, engine.object_name(number));
+        let name = format!("{}/{}-{}", self.folder, engine.replica, object_name(engine.boot, number));
         let object = Object { name, bytes: source.meta.info.bytes };
         let written = write(&source, &*self.objects, &object);
         if let Some(TieredSegment { object, .. }) = &source.meta.tiered {
@@ -347,7 +355,7 @@ impl TieringPass {
         let path = index_path(&segments_dir(&engine.options), number);
         let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
         let end_start = {
-            let _files = engine.lock_tiering_files()?;
+            let _directory = engine.use_directory()?;
             source.write_index(&path).map_err(|error| failed("write a segment index", &error))?
         };
         let directory = source.directory().map_err(|error| segment_read_error(&source, &error))?;

@@ -1,15 +1,14 @@
 //! Lists the objects that a store references, persists their faults, and removes references to lost objects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use oteld_columnar::model::{Shard, Signal, Window};
 use oteld_env::Object;
 use serde::{Deserialize, Serialize};
 
 use super::objects::{LIST_OBJECTS, failed};
-use super::shards_of;
-use crate::engine::Engine;
+use super::{Tierer, shards_of};
+use crate::engine::claims::Claim;
 use crate::error::StoreError;
 use crate::manifest::Manifest;
 use crate::segment::ObjectFault;
@@ -28,11 +27,11 @@ pub struct ObjectReference {
     pub fault: Option<ObjectFault>,
 }
 
-impl Engine {
+impl Tierer {
     /// Describes the objects of the unexpired segments that `include` accepts. May block on local I/O.
     pub(crate) fn object_references(&self, include: impl Fn(&OpenSegment) -> bool) -> Vec<ObjectReference> {
         let (segments, floors, dropped) = {
-            let state = self.state.lock();
+            let state = self.engine.state.lock();
             (state.segments.clone(), state.floors.clone(), state.dropped.clone())
         };
         let mut references: BTreeMap<&str, ObjectReference> = BTreeMap::new();
@@ -59,44 +58,50 @@ impl Engine {
     pub(crate) async fn list_objects(&self) -> Result<Vec<Object>, StoreError> {
         let Some((objects, folder)) = self.object_store() else { return Ok(Vec::new()) };
         let list = move || objects.list(folder.split('/').next().unwrap_or_default());
-        self.env.tasks.blocking(list).await.map_err(|error| failed(LIST_OBJECTS, &error))
+        self.engine.env.tasks.blocking(list).await.map_err(|error| failed(LIST_OBJECTS, &error))
     }
 
     /// Writes the faults of referenced objects to the manifest if they have changed, so that a restart does not
     /// hide them.
-    pub(crate) async fn persist_object_faults(self: &Arc<Self>) -> Result<(), StoreError> {
-        let mut faults = self.home.faults.0.lock().clone();
+    pub(crate) async fn persist_object_faults(&self) -> Result<(), StoreError> {
+        let mut faults = self.engine.home.faults.0.lock().clone();
         if !faults.is_empty() {
-            let segments = self.state.lock().segments.clone();
+            let segments = self.engine.state.lock().segments.clone();
             let objects = segments.0.iter().filter_map(|segment| segment.object());
             let referenced: BTreeSet<&String> = objects.map(|object| &object.name).collect();
             for (name, _) in faults.extract_if(.., |name, _| !referenced.contains(name)) {
-                self.home.faults.0.lock().remove(&name);
+                self.engine.home.faults.0.lock().remove(&name);
             }
         }
-        if self.manifest.lock().await.current().faults() == faults {
+        if self.engine.manifest.lock().await.current().faults() == faults {
             return Ok(());
         }
         let change = move |manifest: &mut Manifest| {
             manifest.set_faults(faults);
             true
         };
-        self.commit(change, |_| ()).await.map(drop)
+        self.engine.commit(change, |_| ()).await.map(drop)
     }
 
     /// Removes the segments of lost objects; see [`crate::Store::forget_objects`].
-    pub(crate) async fn forget_objects(self: &Arc<Self>, names: &BTreeSet<String>) -> Result<(), StoreError> {
-        let _compacting = self.compacting.lock().await;
-        self.check_open()?;
-        let segments = self.state.lock().segments.clone();
-        let lost = segments.0.iter().filter(|of| of.fault().is_some_and(|of| of != ObjectFault::Archived));
-        let lost: BTreeMap<u64, &String> =
-            lost.filter_map(|segment| Some((segment.meta.id, names.get(&segment.object()?.name)?))).collect();
-        if lost.is_empty() {
+    pub(crate) async fn forget_objects(&self, names: &BTreeSet<String>) -> Result<(), StoreError> {
+        // Exclusive, so that no segment is missed because another job has claimed it.
+        let mut claim = Claim::exclusive(&self.engine).await?;
+        let segments = self.engine.state.lock().segments.clone();
+        let mut forgotten = Vec::new();
+        for segment in segments.0.iter().filter(|of| of.fault().is_some_and(|of| of != ObjectFault::Archived))
+        {
+            if let Some(name) = segment.object().and_then(|object| names.get(&object.name))
+                && claim.add(std::slice::from_ref(segment))
+            {
+                forgotten.push(name);
+            }
+        }
+        if claim.is_empty() {
             return Ok(());
         }
-        self.commit_segments(lost.keys().copied().collect(), Vec::new(), Vec::new(), |_| ()).await?;
-        for object in lost.values() {
+        claim.commit(Vec::new(), |_| ()).await?;
+        for object in forgotten {
             tracing::warn!(object, "forgot a lost object at an operator's request");
         }
         Ok(())

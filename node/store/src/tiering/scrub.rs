@@ -10,6 +10,7 @@ use oteld_env::{Object, Objects, bound};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
+use super::Tierer;
 use super::objects::failed;
 use crate::compaction::merge::segment_read_error;
 use crate::engine::Engine;
@@ -86,11 +87,11 @@ impl Scrubber {
     }
 
     /// Verifies one chunk if the rate limit allows it. Cancel safe.
-    pub(crate) async fn step(&mut self, engine: &Arc<Engine>) {
+    pub(crate) async fn step(&mut self, tierer: &Arc<Tierer>) {
         if self.next_step.is_some_and(|next| Instant::now() < next) {
             return;
         }
-        let delay = self.read_next(engine).await.unwrap_or_else(|error| {
+        let delay = self.read_next(tierer).await.unwrap_or_else(|error| {
             // The object stays due.
             tracing::warn!(%error, "cannot scrub an object");
             IDLE_DELAY
@@ -99,7 +100,8 @@ impl Scrubber {
     }
 
     /// Returns the delay before the next read.
-    async fn read_next(&mut self, engine: &Arc<Engine>) -> Result<Duration, StoreError> {
+    async fn read_next(&mut self, tierer: &Arc<Tierer>) -> Result<Duration, StoreError> {
+        let engine = &tierer.engine;
         let rate = engine.options.scrub_bytes_per_second;
         if self.current.is_none() && self.queue.is_empty() && rate > 0 {
             self.refill(engine);
@@ -110,7 +112,7 @@ impl Scrubber {
                 let Some(name) = self.queue.pop() else {
                     return Ok(IDLE_DELAY.min(engine.options.scrub_interval).max(IDLE_DELAY_MIN));
                 };
-                let Some(verification) = engine.start_verification(&name).await? else {
+                let Some(verification) = tierer.start_verification(&name).await? else {
                     return Ok(Duration::ZERO);
                 };
                 verification
@@ -118,7 +120,7 @@ impl Scrubber {
         };
         let name = verification.object.name.clone();
         let cost = verification.next_len().max(REQUEST_COST_BYTES);
-        match engine.continue_verification(verification).await? {
+        match tierer.continue_verification(verification).await? {
             Step::Continue(verification) => self.current = Some(verification),
             Step::Done(_) => drop(self.verified_at.insert(name, Instant::now())),
         }
@@ -142,7 +144,7 @@ impl Scrubber {
     }
 }
 
-impl Engine {
+impl Tierer {
     /// Verifies an object without a rate limit; see [`crate::Store::verify_object`].
     pub(crate) async fn verify_object(
         self: &Arc<Self>,
@@ -160,7 +162,7 @@ impl Engine {
 
     /// Returns `None` if no segment references the object.
     async fn start_verification(&self, name: &str) -> Result<Option<Verification>, StoreError> {
-        let segments = self.state.lock().segments.clone();
+        let segments = self.engine.state.lock().segments.clone();
         let mut tiered = segments.0.iter().filter_map(|segment| Some((segment, segment.object()?)));
         let Some((segment, object)) = tiered.find(|(_, object)| object.name == name) else { return Ok(None) };
         let segment = segment.clone();
@@ -171,26 +173,27 @@ impl Engine {
             let checksum = segment.meta.info.checksum;
             Ok(Some(Verification { object, checksum, footer, offset: 0, hash: Box::default() }))
         };
-        self.env.tasks.blocking(start).await
+        self.engine.env.tasks.blocking(start).await
     }
 
     /// Reads the next chunk, and records the result after the last one.
     async fn continue_verification(self: &Arc<Self>, verification: Verification) -> Result<Step, StoreError> {
-        let engine = self.clone();
+        let tierer = self.clone();
         let step = move || {
+            let engine = &tierer.engine;
             let objects = engine.home.objects.as_deref().expect("a tiered segment has an object store");
             let object = verification.object.clone();
             let step = verification.step(objects).map_err(|error| failed("verify an object", &error))?;
             if let Step::Done(fault) = step
                 && fault != engine.home.faults.get(&object.name)
                 // The object may have expired or been purged meanwhile.
-                && !engine.object_references(|segment| segment.object() == Some(&object)).is_empty()
+                && !tierer.object_references(|segment| segment.object() == Some(&object)).is_empty()
             {
                 objects.invalidate(&object, 0..object.bytes);
                 engine.home.faults.set(&object.name, fault);
             }
             Ok(step)
         };
-        self.env.tasks.blocking(step).await
+        self.engine.env.tasks.blocking(step).await
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::objects::{Ownership, failed};
 use super::purge::PurgePass;
-use super::{COMMIT_AFTER, POLLS_PER_TAKEOVER, shards_of};
+use super::{COMMIT_AFTER, POLLS_PER_TAKEOVER, Tierer, shards_of};
 use crate::engine::examination::{Examination, PendingObject, Step};
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
@@ -23,30 +23,33 @@ use crate::segment::paths::index_path;
 use crate::segment::trash::PartialFileGuard;
 use crate::segment::{ObjectFault, SegmentFile, SegmentMeta, SegmentSummary, TieredSegment};
 
-impl Engine {
+impl Tierer {
     /// Takes the due steps of the current [`Examination`], if there is one. Cancel safe.
     pub(super) async fn examine_unreferenced(
         self: &Arc<Self>,
         objects: &Arc<dyn Objects>,
         folder: &str,
     ) -> Result<(), StoreError> {
-        let examination = self.state.lock().erasure_checkpoint.as_ref().map(|of| of.unreferenced.clone());
+        let examination =
+            self.engine.state.lock().erasure_checkpoint.as_ref().map(|of| of.unreferenced.clone());
         let Some(examination) = examination else { return Ok(()) };
         let Some(started) = examination.lock().started else { return Ok(()) };
         let mut examiner = Examiner {
-            pass: PurgePass::new(self, objects),
-            engine: self.clone(),
+            pass: PurgePass::new(&self.engine, objects),
+            engine: self.engine.clone(),
+            tierer: self.clone(),
             objects: objects.clone(),
             started,
         };
         let folder = shared_folder(folder);
-        self.env.tasks.blocking(move || examiner.run(&examination, &folder)).await
+        self.engine.env.tasks.blocking(move || examiner.run(&examination, &folder)).await
     }
 }
 
 /// One pass over the unreferenced objects. Its methods perform blocking I/O.
 struct Examiner {
     engine: Arc<Engine>,
+    tierer: Arc<Tierer>,
     objects: Arc<dyn Objects>,
     pass: PurgePass,
     started: Instant,
@@ -63,7 +66,7 @@ impl Examiner {
             if of.due > now || now.elapsed() >= COMMIT_AFTER {
                 return true;
             }
-            let turn = self.engine.takeover_after();
+            let turn = self.tierer.takeover_after();
             let next = match of.step {
                 Step::Examine => match self.examine(&of.object, &shards) {
                     Ok(next) => next,
@@ -94,7 +97,7 @@ impl Examiner {
     /// Lists the unreferenced objects of the windows that the deletion requests being erased overlap.
     fn list(&self, folder: &str) -> Result<BTreeMap<String, PendingObject>, StoreError> {
         let mut listing = self.pass.list(folder)?;
-        let referenced = self.engine.referenced_objects(Ownership::Shared);
+        let referenced = self.tierer.referenced_objects(Ownership::Shared);
         let lineages = referenced.keys().map(|name| Lineage::of(name));
         let rows_by_root = BTreeMap::from_iter(lineages.map(|of| (of.root, of.rows)));
         let (tombstones, erased) = {
@@ -162,7 +165,7 @@ impl Examiner {
         let path = index_path(&segments_dir(&engine.options), id);
         let _temporary = PartialFileGuard::new(&engine.home.trash, &path);
         let end_start = {
-            let _files = engine.lock_tiering_files()?;
+            let _directory = engine.use_directory()?;
             file.write_index(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
         };
         let meta = SegmentMeta {
@@ -180,7 +183,7 @@ impl Examiner {
 
         // Take turns, so that normally one replica uploads a copy and the others find it.
         let (signal, window) = segment.key();
-        let wait = engine.takeover_after() / POLLS_PER_TAKEOVER * engine.rank(signal, window);
+        let wait = self.tierer.takeover_after() / POLLS_PER_TAKEOVER * self.tierer.rank(signal, window);
         let listing = self.pass.list(object.name.rsplit_once('/').map_or("", |(folder, _)| folder))?;
         let copy = self.pass.purge(&segment, &listing, self.started.elapsed() >= wait)?;
         Ok(Some(if copy.is_some() { Step::Delete } else { Step::Examine }))

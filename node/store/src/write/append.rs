@@ -115,8 +115,7 @@ impl Engine {
         };
         if !delay.is_zero() {
             self.state.lock().counters.throttled_appends += 1;
-            // The lock is free when no flush is running, so the delay ends with the flush.
-            let _ = tokio::time::timeout(delay, self.flushing.lock()).await;
+            let _ = tokio::time::timeout(delay, self.until_flush_ends()).await;
         }
     }
 

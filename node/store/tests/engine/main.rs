@@ -10,6 +10,7 @@ mod uploads;
 mod world;
 
 mod appends;
+mod backlogs;
 mod claims;
 mod clustered_traces;
 mod cold_reads;

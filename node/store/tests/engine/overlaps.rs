@@ -32,7 +32,7 @@ async fn shard_drop_invalidates_pending_install() {
 }
 
 /// Opens a store whose blocking work is delayed by `queue`.
-async fn slow(world: &World, queue: &WorkQueue) -> Store {
+pub(crate) async fn slow(world: &World, queue: &WorkQueue) -> Store {
     let tasks = Tasks::queued(world.random.clone(), queue.clone());
     Store::open(Env { tasks, ..world.env() }, world.options.clone()).await.unwrap()
 }

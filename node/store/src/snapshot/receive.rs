@@ -7,12 +7,27 @@ use std::sync::Arc;
 
 use oteld_columnar::model::{Signal, Window};
 use oteld_env::{Disk, DiskFile};
+use parking_lot::Mutex;
 
+use crate::engine::directory::Turns;
+use crate::engine::reservations::SpaceReservation;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
 use crate::segment::paths::{PARTIAL, RECEIVED, is_received};
 use crate::segment::staging::{content_name, content_name_prefix};
 use crate::segment::{Segment, SegmentError, SegmentInfo};
+use crate::tiering::Tierer;
+
+/// The owner of the segments that a store has received from its peers, until they are installed.
+#[derive(Debug)]
+pub(crate) struct Installer {
+    pub(super) engine: Arc<Engine>,
+    pub(super) tierer: Arc<Tierer>,
+    /// Taken by the blocking tasks that create, rename or delete received files.
+    pub(super) turns: Turns,
+    /// The names of the objects that were copied from a peer's object store and have been verified.
+    pub(super) verified_copies: Mutex<BTreeSet<String>>,
+}
 
 /// A segment file being received from a peer. If dropped unfinished, the transfer must start over.
 #[derive(Debug)]
@@ -22,6 +37,7 @@ pub struct IncomingSegment {
     file: Arc<dyn DiskFile>,
     info: SegmentInfo,
     written: u64,
+    space: SpaceReservation,
 }
 
 impl IncomingSegment {
@@ -37,6 +53,7 @@ impl IncomingSegment {
         }
         self.file.write_all_at(self.written, bytes).map_err(io("write a received segment"))?;
         self.written = end;
+        self.space.release(bytes.len() as u64);
         Ok(())
     }
 
@@ -88,21 +105,21 @@ pub(crate) fn io(what: &'static str) -> impl FnOnce(std::io::Error) -> StoreErro
     move |error| StoreError::Io { what: what.to_owned(), reason: error.to_string() }
 }
 
-impl Engine {
+impl Installer {
+    pub(crate) fn new(engine: Arc<Engine>, tierer: Arc<Tierer>) -> Self {
+        Installer { engine, tierer, turns: Turns::default(), verified_copies: Mutex::default() }
+    }
+
     /// Starts receiving a segment from a peer; see [`crate::Store::receive`].
-    pub(crate) async fn receive(
-        self: &Arc<Self>,
-        info: SegmentInfo,
-    ) -> Result<Option<IncomingSegment>, StoreError> {
-        let disk = self.env.disk.clone();
-        let dir = segments_dir(&self.options);
-        let min_free_bytes = self.options.min_free_bytes;
+    pub(crate) async fn receive(&self, info: SegmentInfo) -> Result<Option<IncomingSegment>, StoreError> {
+        let disk = self.engine.env.disk.clone();
+        let dir = segments_dir(&self.engine.options);
+        let min_free_bytes = self.engine.options.min_free_bytes;
         // A cancelled install may still be using the received files.
-        let naming = self.receiving.clone().lock_owned().await;
-        self.check_open()?;
-        let engine = self.clone();
+        let turn = self.turns.take(&self.engine).await?;
+        let engine = self.engine.clone();
         let open = move || {
-            let _naming = naming;
+            let _turn = turn;
 
             // Files are named by content, so a copy from an interrupted catch-up can be reused.
             if let Some(staged) = engine.home.staging.get(&info) {
@@ -123,8 +140,9 @@ impl Engine {
             }
 
             // A catch-up must not consume the disk reserve, or the store would reject appends.
+            let space = engine.reserved_space.take(info.bytes);
             let free = disk.free_bytes(&dir).map_err(io("determine the free disk space"))?;
-            let needed = min_free_bytes.saturating_add(info.bytes);
+            let needed = space.needed_bytes(min_free_bytes);
             if free < needed {
                 let reason = format!("the disk is full: {free} bytes are free and {needed} are needed");
                 return Err(StoreError::ReadOnly { reason });
@@ -135,9 +153,9 @@ impl Engine {
             let file: Arc<dyn DiskFile> =
                 disk.open(&partial, true).map_err(io("create a segment file"))?.into();
             file.set_len(0).map_err(io("truncate a segment file"))?;
-            Ok(Some(IncomingSegment { disk, dir, file, info, written: 0 }))
+            Ok(Some(IncomingSegment { disk, dir, file, info, written: 0, space }))
         };
-        self.env.tasks.blocking(open).await
+        self.engine.env.tasks.blocking(open).await
     }
 
     /// Deletes received segments that are no longer needed; see [`crate::Store::retain_received`].
@@ -146,19 +164,18 @@ impl Engine {
         offered: &[SegmentInfo],
         later: &BTreeSet<(Signal, Window)>,
     ) -> Result<(), StoreError> {
-        let disk = self.env.disk.clone();
-        let dir = segments_dir(&self.options);
+        let disk = self.engine.env.disk.clone();
+        let dir = segments_dir(&self.engine.options);
         let offered: BTreeSet<String> = offered.iter().map(content_name).collect();
         let later: Vec<String> =
             later.iter().map(|(signal, window)| content_name_prefix(*signal, *window)).collect();
         let is_kept =
             move |name: &str| offered.contains(name) || later.iter().any(|start| name.starts_with(start));
-        let naming = self.receiving.clone().lock_owned().await;
-        self.check_open()?;
-        let engine = self.clone();
+        let turn = self.turns.take(&self.engine).await?;
+        let installer = self.clone();
         let remove = move || {
-            let _naming = naming;
-            engine.discard_staged(engine.home.staging.take_others(&is_kept))?;
+            let _turn = turn;
+            installer.discard_staged(installer.engine.home.staging.take_others(&is_kept))?;
             for file in disk.list(&dir).map_err(io("list received segments"))? {
                 let is_partial = file.extension().is_some_and(|extension| extension == PARTIAL);
                 let content = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
@@ -168,6 +185,6 @@ impl Engine {
             }
             Ok(())
         };
-        self.env.tasks.blocking(remove).await
+        self.engine.env.tasks.blocking(remove).await
     }
 }

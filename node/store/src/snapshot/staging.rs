@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use oteld_env::{Object, Objects};
 
-use super::SegmentOffer;
 use super::receive::{self, partial_path, whole_path};
-use crate::engine::{Engine, segments_dir};
+use super::{Installer, SegmentOffer};
+use crate::engine::segments_dir;
 use crate::error::{StoreError, check_cancelled};
 use crate::segment::location::{SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, SegmentContext};
@@ -22,26 +22,29 @@ use crate::segment::trash::PartialFileGuard;
 use crate::segment::{SegmentFile, SegmentInfo, SegmentMeta, TieredSegment};
 use crate::tiering::objects::{LIST_OBJECTS, UploadedSegment, failed, size_in, skip_unreadable};
 
-impl Engine {
+impl Installer {
     /// Moves a cold segment received from a peer to the object store; see [`crate::Store::stage_received`].
     pub(crate) async fn stage_received(self: &Arc<Self>, info: &SegmentInfo) -> Result<(), StoreError> {
-        let is_due = self.is_cold(info.window) && self.home.staging.get(info).is_none();
-        let Some((objects, folder)) = self.object_store().filter(|_| is_due) else { return Ok(()) };
-        self.verify_objects(&objects, &folder).await?;
-        let received = whole_path(&segments_dir(&self.options), info);
+        let is_due = self.tierer.is_cold(info.window) && self.engine.home.staging.get(info).is_none();
+        let Some((objects, folder)) = self.tierer.object_store().filter(|_| is_due) else { return Ok(()) };
+        self.tierer.verify_objects(&objects, &folder).await?;
+        let received = whole_path(&segments_dir(&self.engine.options), info);
         // The segment is not installed yet, so corruption in it is not a data loss of this store.
-        let home = SegmentContext::new(self.env.disk.clone(), self.options.segment_cache_bytes_max, None);
+        let home = SegmentContext::new(
+            self.engine.env.disk.clone(),
+            self.engine.options.segment_cache_bytes_max,
+            None,
+        );
         let meta = SegmentMeta::new(0, 0, info.clone(), 0);
         let uploaded =
-            self.upload(Arc::new(OpenSegment::new(meta, received, home)), objects, &folder).await?;
-        let naming = self.receiving.clone().lock_owned().await;
-        self.check_open()?;
-        let engine = self.clone();
+            self.tierer.upload(Arc::new(OpenSegment::new(meta, received, home)), objects, &folder).await?;
+        let turn = self.turns.take(&self.engine).await?;
+        let installer = self.clone();
         let stage = move || {
-            let _naming = naming;
-            engine.stage(uploaded)
+            let _turn = turn;
+            installer.stage(uploaded)
         };
-        self.env.tasks.blocking(stage).await
+        self.engine.env.tasks.blocking(stage).await
     }
 
     /// Selects the offered objects that need no copy; see [`crate::Store::split_adoptable`].
@@ -51,11 +54,11 @@ impl Engine {
         peer_url: Option<&str>,
     ) -> Result<(Vec<SegmentOffer>, Vec<SegmentOffer>), StoreError> {
         let folder = offers.iter().find_map(|offer| offer.object.as_deref()).map(shared_folder);
-        let Some((objects, folder)) = self.home.objects.clone().zip(folder) else {
+        let Some((objects, folder)) = self.engine.home.objects.clone().zip(folder) else {
             return Ok((Vec::new(), offers));
         };
         let is_same_store = peer_url == Some(objects.url());
-        let engine = self.clone();
+        let installer = self.clone();
         let split = move || {
             let listing = match objects.list(&folder) {
                 Ok(listing) => Some(listing),
@@ -77,7 +80,7 @@ impl Engine {
                     // A lost object cannot be copied, and a reference to it keeps the loss visible.
                     Some(_) if offer.is_lost => true,
                     Some(name) if is_listed(name) => {
-                        is_same_store || engine.is_intact_copy(&objects, name, &offer.info)?
+                        is_same_store || installer.is_intact_copy(&objects, name, &offer.info)?
                     }
                     _ => false,
                 };
@@ -85,7 +88,7 @@ impl Engine {
             }
             Ok((adopted, copied))
         };
-        self.env.tasks.blocking(split).await
+        self.engine.env.tasks.blocking(split).await
     }
 
     /// Downloads an object that was copied from another object store, whose original may be deleted after a drain.
@@ -100,7 +103,8 @@ impl Engine {
             return Ok(true);
         }
         let object = Object { name: name.to_owned(), bytes: info.bytes };
-        let location = SegmentLocation::whole_object(self.env.disk.clone(), objects.clone(), object.clone());
+        let location =
+            SegmentLocation::whole_object(self.engine.env.disk.clone(), objects.clone(), object.clone());
         let verified =
             SegmentFile::open_at(&location).and_then(|file| file.verify().map(|()| file.info() == info));
         objects.invalidate(&object, 0..object.bytes);
@@ -111,18 +115,13 @@ impl Engine {
 
     /// Saves the index of a peer's segment that is already in the object store; see
     /// [`crate::Store::receive_shared`].
-    pub(crate) async fn receive_shared(
-        self: &Arc<Self>,
-        offer: SegmentOffer,
-        end: Vec<u8>,
-    ) -> Result<(), StoreError> {
-        let shared = offer.object.clone().zip(self.home.objects.clone());
+    pub(crate) async fn receive_shared(&self, offer: SegmentOffer, end: Vec<u8>) -> Result<(), StoreError> {
+        let shared = offer.object.clone().zip(self.engine.home.objects.clone());
         let (name, objects) = shared.ok_or(StoreError::NoSuchSegment(offer.id))?;
-        let naming = self.receiving.clone().lock_owned().await;
-        self.check_open()?;
-        let engine = self.clone();
+        let turn = self.turns.take(&self.engine).await?;
+        let engine = self.engine.clone();
         let keep = move || {
-            let _naming = naming;
+            let _turn = turn;
             let disk = &engine.env.disk;
             let dir = segments_dir(&engine.options);
             // If the staged file has been renamed, it was installed or is about to be deleted.
@@ -158,14 +157,14 @@ impl Engine {
             engine.home.staging.add(&offer.info, StagedSegment { path, tiered });
             Ok(())
         };
-        self.env.tasks.blocking(keep).await
+        self.engine.env.tasks.blocking(keep).await
     }
 
     fn stage(&self, uploaded: UploadedSegment) -> Result<(), StoreError> {
         let UploadedSegment { segment, object, file, mut guard } = uploaded;
-        let dir = segments_dir(&self.options);
+        let dir = segments_dir(&self.engine.options);
         let info = &segment.meta.info;
-        let disk = &self.env.disk;
+        let disk = &self.engine.env.disk;
         let partial = partial_path(&dir, info);
         let end_start =
             segment.write_index(&partial).map_err(receive::io("write the index of a received segment"))?;
@@ -175,19 +174,19 @@ impl Engine {
         // From here on, a file that may survive a crash references the object.
         guard.keep();
         let tiered = TieredSegment { object, file, end_start, shared_for: None };
-        self.home.staging.add(info, StagedSegment { path, tiered });
-        self.sync_segments_dir()?;
+        self.engine.home.staging.add(info, StagedSegment { path, tiered });
+        self.engine.sync_segments_dir()?;
         disk.remove_file(segment.path()).map_err(receive::io("remove a received segment"))
     }
 
     /// Discards segments that were received but not installed: deletes their local index files and schedules
     /// their objects for deletion, unless other replicas share them. Skips segments that an install has
-    /// already renamed. The caller must hold the `receiving` lock.
+    /// already renamed. The caller must have the turn.
     pub(super) fn discard_staged(&self, staged: Vec<StagedSegment>) -> Result<(), StoreError> {
         let mut objects = Vec::new();
         for StagedSegment { path, tiered } in staged {
-            if self.env.disk.exists(&path).map_err(receive::io("check for a received segment"))? {
-                self.env.disk.remove_file(&path).map_err(receive::io("remove a received segment"))?;
+            if self.engine.env.disk.exists(&path).map_err(receive::io("check for a received segment"))? {
+                self.engine.env.disk.remove_file(&path).map_err(receive::io("remove a received segment"))?;
                 if tiered.shared_for.is_none() {
                     objects.push(tiered.object.name);
                 }
@@ -195,22 +194,22 @@ impl Engine {
         }
         if !objects.is_empty() {
             // Sync first, so that a crash cannot restore a file that references a deleted object.
-            self.sync_segments_dir()?;
-            self.home.object_trash.lock().extend(objects);
+            self.engine.sync_segments_dir()?;
+            self.engine.home.object_trash.lock().extend(objects);
         }
         Ok(())
     }
 
     /// Verifies staged segments before an install. Discards any with a missing object or corrupt index, so
-    /// that they are fetched again. The caller must hold the `receiving` lock.
+    /// that they are fetched again. The caller must have the turn.
     ///
     /// # Errors
     /// Fails if any staged segment is missing or corrupt.
     pub(super) fn verify_staged(&self, offers: &[SegmentOffer]) -> Result<(), StoreError> {
         let staged =
-            offers.iter().filter_map(|offer| Some((&offer.info, self.home.staging.get(&offer.info)?)));
+            offers.iter().filter_map(|offer| Some((&offer.info, self.engine.home.staging.get(&offer.info)?)));
         let staged: Vec<_> = staged.collect();
-        let Some((objects, folder)) = self.object_store().filter(|_| !staged.is_empty()) else {
+        let Some((objects, folder)) = self.tierer.object_store().filter(|_| !staged.is_empty()) else {
             return Ok(());
         };
         // If the object store is unreachable, trust the earlier successful upload.
@@ -228,7 +227,7 @@ impl Engine {
         }
         let is_whole = |info: &SegmentInfo, staged: &StagedSegment| {
             let StagedSegment { path, tiered } = staged.clone();
-            let place = SegmentLocation::object(self.env.disk.clone(), &path, objects.clone(), tiered);
+            let place = SegmentLocation::object(self.engine.env.disk.clone(), &path, objects.clone(), tiered);
             is_there(staged) && SegmentFile::open_at(&place).is_ok_and(|file| file.info() == info)
         };
         let lost: Vec<_> = staged.iter().filter(|(info, staged)| !is_whole(info, staged)).collect();
@@ -236,7 +235,9 @@ impl Engine {
             return Ok(());
         }
         let what = format!("the staged data of {} received segments", lost.len());
-        self.discard_staged(lost.into_iter().filter_map(|(info, _)| self.home.staging.take(info)).collect())?;
+        self.discard_staged(
+            lost.into_iter().filter_map(|(info, _)| self.engine.home.staging.take(info)).collect(),
+        )?;
         let reason =
             "an object is missing or an index is invalid; the segments will be fetched again".to_owned();
         Err(StoreError::Corrupt { what, reason })

@@ -14,6 +14,7 @@ use super::{SegmentOffer, Snapshot};
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::compaction::retention::split_tenants;
 use crate::engine::Engine;
+use crate::engine::directory::Turns;
 use crate::error::StoreError;
 use crate::manifest::floors::Floors;
 use crate::segment::open::OpenSegment;
@@ -31,7 +32,32 @@ fn start_export(snapshot: &Snapshot, segments: &BTreeSet<u64>) -> Result<Segment
     Ok(windows)
 }
 
-impl Engine {
+/// The owner of a store's exports, which run one at a time.
+#[derive(Debug)]
+pub(crate) struct Exporter {
+    engine: Arc<Engine>,
+    turns: Turns,
+}
+
+impl Exporter {
+    pub(crate) fn new(engine: Arc<Engine>) -> Self {
+        Exporter { engine, turns: Turns::default() }
+    }
+
+    /// Runs a blocking `export` after the earlier ones.
+    pub(crate) async fn in_turn(
+        self: &Arc<Self>,
+        export: impl FnOnce(&Exporter) -> Result<Vec<SegmentOffer>, StoreError> + Send + 'static,
+    ) -> Result<Vec<SegmentOffer>, StoreError> {
+        let turn = self.turns.take(&self.engine).await?;
+        let exporter = self.clone();
+        let run = move || {
+            let _turn = turn;
+            export(&exporter)
+        };
+        self.engine.env.tasks.blocking(run).await
+    }
+
     /// Prepares segments with the rows of `shards` for a peer to copy; see [`crate::Store::export_shards`].
     /// Blocking.
     pub(crate) fn export_shards(
@@ -41,13 +67,13 @@ impl Engine {
         shards: &BTreeSet<Shard>,
     ) -> Result<Vec<SegmentOffer>, StoreError> {
         let windows = start_export(snapshot, segments)?;
-        let floors = self.state.lock().floors.clone();
+        let floors = self.engine.state.lock().floors.clone();
         let taken = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         // Segments are exported one by one, because merging them would decode their rows.
         for segment in windows.values().flatten() {
             // A closed store must not write to its directory.
-            self.check_open()?;
+            self.engine.check_open()?;
             if segment.meta.info.shards.iter().all(|shard| taken.has(segment, *shard)) {
                 offers.push(snapshot.offer(segment)?);
                 continue;
@@ -78,14 +104,14 @@ impl Engine {
         let selection = |shards| ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
         let mut offers = Vec::new();
         for inputs in windows.into_values() {
-            self.check_open()?;
+            self.engine.check_open()?;
 
             // Only shards with duplicate, expired or deleted rows need a rewrite.
             let mut merged = self.shards_with_duplicates(&inputs, selection(shards))?;
             for segment in &inputs {
                 let (expired, _) =
                     split_tenants(segment, &floors).map_err(|error| segment_read_error(segment, &error))?;
-                if !expired.is_empty() || !self.deleted_rows(segment)?.is_empty() {
+                if !expired.is_empty() || !self.engine.deleted_rows(segment)?.is_empty() {
                     merged.extend(segment.meta.info.shards.iter().filter(|shard| shards.contains(shard)));
                 }
             }
@@ -98,7 +124,7 @@ impl Engine {
                 offers.push(offer);
             }
 
-            for shards in &in_chunks(&inputs, merged, self.options.compact_bytes_max) {
+            for shards in &in_chunks(&inputs, merged, self.engine.options.compact_bytes_max) {
                 let selection = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
                 let export = self.export_window(snapshot, &inputs, selection, &floors)?;
                 offers.extend(export.map(|export| snapshot.offer(&export)).transpose()?);
@@ -134,7 +160,7 @@ impl Engine {
         }
 
         // A merge yields each key once, so stored rows in excess of the merged rows are duplicates.
-        let inputs = merge::read_all(self, inputs)?;
+        let inputs = merge::read_all(&self.engine, inputs)?;
         let selection = ShardSelection { shards: Some(&suspects), ..selection };
         let mut surplus: BTreeMap<Shard, u64> = BTreeMap::new();
         for input in &inputs {
@@ -142,7 +168,7 @@ impl Engine {
                 *surplus.entry(group.shard).or_default() += group.rows;
             }
         }
-        merge::each_row(self, selection, &inputs, &Floors::default(), |shard, _, _, _| {
+        merge::each_row(&self.engine, selection, &inputs, &Floors::default(), |shard, _, _, _| {
             surplus.entry(shard).and_modify(|rows| *rows = rows.saturating_sub(1));
             Ok(())
         })?;
@@ -159,9 +185,11 @@ impl Engine {
         floors: &Floors,
     ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
         let bytes: u64 = inputs.iter().map(|segment| segment.meta.info.bytes).sum();
-        self.check_space("export shards", self.options.export_reserve_bytes().saturating_add(bytes))?;
+        let _space =
+            self.engine.reserve_space("export shards", bytes, self.engine.options.export_reserve_bytes())?;
         let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
-        let cut = merge::write(self, &Target::new(self.new_segment_id(), level, selection), inputs, floors)?;
+        let target = Target::new(self.engine.new_segment_id(), level, selection);
+        let cut = merge::write(&self.engine, &target, inputs, floors)?;
         if let Some(cut) = &cut {
             // The export is not in the manifest: its file is deleted with the last reference, and corruption
             // in it is not a data loss.

@@ -25,9 +25,10 @@ use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 
 use super::receive::{io, open_verified, whole_path};
-use super::{SegmentOffer, segment_read_error};
+use super::{Installer, SegmentOffer, segment_read_error};
 use crate::compaction::merge::{self, ShardSelection, Target};
 use crate::engine::queue::{Command, Install, ReceivedSegments};
+use crate::engine::reservations::SpaceReservation;
 use crate::engine::state::State;
 use crate::engine::{Engine, segments_dir};
 use crate::error::StoreError;
@@ -40,7 +41,7 @@ use crate::segment::staging::{StagedSegment, content_name};
 use crate::segment::trash::{PendingSegments, empty_trash};
 use crate::segment::{SegmentInfo, SegmentMeta};
 
-impl Engine {
+impl Installer {
     /// Atomically installs the segments received from a peer; see [`crate::Store::install_received`].
     pub(crate) async fn install_received(
         self: &Arc<Self>,
@@ -55,9 +56,143 @@ impl Engine {
             return Ok(None);
         }
         let arrived = ReceivedSegments { segments, origin: InstallOrigin::Snapshot(source) };
-        self.commit_install(arrived, &shards, compared).await.map(Some)
+        self.engine.commit_install(arrived, &shards, compared).await.map(Some)
     }
 
+    async fn prepare_install(
+        self: &Arc<Self>,
+        offers: Vec<SegmentOffer>,
+        shards: BTreeSet<Shard>,
+        compared: &DroppedBefore,
+    ) -> Result<PendingSegments, StoreError> {
+        let turn = self.turns.take(&self.engine).await?;
+        let floors = self.engine.state_as_compared(compared, &shards)?.floors.clone();
+        let installer = self.clone();
+        let name = move || {
+            let _turn = turn;
+            let engine = &installer.engine;
+            installer.verify_staged(&offers)?;
+            let named = installer.prepare_segments(offers, &shards, &floors);
+            if named.is_err() {
+                // Some files may already be renamed. If a crash restored their old names, they would count as
+                // received.
+                engine.sync_segments_dir()?;
+                // Free the space used by the failed attempt.
+                empty_trash(&*engine.env.disk, &engine.home.trash);
+            }
+            named
+        };
+        self.engine.env.tasks.blocking(name).await
+    }
+
+    /// Moves received segments to their final paths, rewriting any that contain unrequested shards. All
+    /// rewrites run before any rename. If a rewrite runs out of space, a retry thus still finds the received
+    /// files.
+    fn prepare_segments(
+        &self,
+        offers: Vec<SegmentOffer>,
+        shards: &BTreeSet<Shard>,
+        floors: &Floors,
+    ) -> Result<PendingSegments, StoreError> {
+        let mut named = PendingSegments::default();
+        let mut whole = Vec::new();
+        let mut replaced = Vec::new();
+        // Use a separate `SegmentContext` (trash, loss flag and cache): these files are neither published nor
+        // acknowledged.
+        let disk = self.engine.env.disk.clone();
+        let objects = self.engine.home.objects.clone();
+        let home = SegmentContext::new(disk, self.engine.options.segment_cache_bytes_max, objects);
+        for offer in dedup_offers(offers) {
+            self.engine.check_open()?;
+            let source = self.open_received(&offer, &home)?;
+            let dropped: BTreeSet<Shard> = offer.dropped.into_iter().collect();
+            let wanted = shards - &dropped;
+            if has_only(&source, &wanted)? {
+                whole.push(source);
+                continue;
+            }
+            if let Some(part) = restrict_shared(&source, &wanted) {
+                whole.push(Arc::new(OpenSegment::new(part, source.path().to_owned(), home.clone())));
+                continue;
+            }
+            let _space = self.reserve_rewrite(&source).or_else(|_| {
+                // Keep staged objects: they use little disk space and would have to be fetched again after a
+                // failure.
+                let is_here = |copy: &mut Arc<OpenSegment>| !copy.is_tiered();
+                self.remove_replaced(replaced.extract_if(.., is_here).collect())?;
+                self.reserve_rewrite(&source)
+            })?;
+            let SegmentMeta { id, level, .. } = source.meta;
+            let selection = ShardSelection { shards: Some(&wanted), dropped: &DroppedShards::default() };
+            let target = Target::new(id, level, selection);
+            replaced.push(source.clone());
+            merge::write(&self.engine, &target, &[source], floors)?
+                .into_iter()
+                .for_each(|segment| named.push(segment));
+        }
+        self.engine.check_space("install segments", self.engine.options.min_free_bytes)?;
+        for source in whole {
+            named.push(self.rename_received(&source)?);
+        }
+        self.remove_replaced(replaced)?;
+        Ok(named)
+    }
+
+    fn reserve_rewrite(&self, source: &OpenSegment) -> Result<SpaceReservation, StoreError> {
+        let engine = &self.engine;
+        engine.reserve_space(
+            "rewrite a received segment",
+            source.meta.info.bytes,
+            engine.options.min_free_bytes,
+        )
+    }
+
+    /// Makes the rewritten segments durable, then deletes the received files that they replace.
+    fn remove_replaced(&self, copies: Vec<Arc<OpenSegment>>) -> Result<(), StoreError> {
+        self.engine.sync_segments_dir()?;
+        let (staged, here): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.is_tiered());
+        self.discard_staged(
+            staged.iter().filter_map(|copy| self.engine.home.staging.take(&copy.meta.info)).collect(),
+        )?;
+        let remove = |copy: &Arc<OpenSegment>| self.engine.env.disk.remove_file(copy.path());
+        here.iter().try_for_each(remove).map_err(io("remove a received segment"))
+    }
+
+    /// Opens a received segment at its temporary path and assigns it a segment id.
+    fn open_received(
+        &self,
+        offer: &SegmentOffer,
+        home: &SegmentContext,
+    ) -> Result<Arc<OpenSegment>, StoreError> {
+        let (received, tiered) = match self.engine.home.staging.get(&offer.info) {
+            Some(StagedSegment { path, tiered }) => (path, Some(tiered)),
+            None => {
+                let received = whole_path(&segments_dir(&self.engine.options), &offer.info);
+                open_verified(&self.engine.env.disk, &received, &offer.info)?;
+                (received, None)
+            }
+        };
+        let id = self.engine.new_segment_id();
+        let now = self.engine.env.clock.now_unix_nanos();
+        let meta = SegmentMeta {
+            tiered,
+            deduplicated_unix_nano: offer.deduplicated_unix_nano,
+            may_have_duplicates: offer.may_have_duplicates
+                || !self.engine.overlapping_segments(&offer.info).is_empty(),
+            ..SegmentMeta::new(id, offer.level, offer.info.clone(), now)
+        };
+        Ok(Arc::new(OpenSegment::new(meta, received, home.clone())))
+    }
+
+    /// Renames a received segment to its final path and opens it.
+    fn rename_received(&self, source: &OpenSegment) -> Result<Arc<OpenSegment>, StoreError> {
+        let path = local_path(&segments_dir(&self.engine.options), &source.meta);
+        self.engine.env.disk.rename(source.path(), &path).map_err(io("rename a received segment"))?;
+        self.engine.adopt(source.meta.clone(), &path)
+    }
+}
+
+impl Engine {
     /// Commits and publishes segments, unless one of their `shards` was dropped after `compared` was taken.
     pub(crate) async fn commit_install(
         &self,
@@ -98,133 +233,6 @@ impl Engine {
         let state = self.state.lock();
         compared.still_holds(&state.dropped, shards)?;
         Ok(state)
-    }
-
-    async fn prepare_install(
-        self: &Arc<Self>,
-        offers: Vec<SegmentOffer>,
-        shards: BTreeSet<Shard>,
-        compared: &DroppedBefore,
-    ) -> Result<PendingSegments, StoreError> {
-        let naming = self.receiving.clone().lock_owned().await;
-        let floors = self.state_as_compared(compared, &shards)?.floors.clone();
-        let engine = self.clone();
-        let name = move || {
-            let _naming = naming;
-            engine.verify_staged(&offers)?;
-            let named = engine.prepare_segments(offers, &shards, &floors);
-            if named.is_err() {
-                // Some files may already be renamed. If a crash restored their old names, they would count as
-                // received.
-                engine.sync_segments_dir()?;
-                // Free the space used by the failed attempt.
-                empty_trash(&*engine.env.disk, &engine.home.trash);
-            }
-            named
-        };
-        self.env.tasks.blocking(name).await
-    }
-
-    /// Moves received segments to their final paths, rewriting any that contain unrequested shards. All
-    /// rewrites run before any rename. If a rewrite runs out of space, a retry thus still finds the received
-    /// files.
-    fn prepare_segments(
-        &self,
-        offers: Vec<SegmentOffer>,
-        shards: &BTreeSet<Shard>,
-        floors: &Floors,
-    ) -> Result<PendingSegments, StoreError> {
-        let mut named = PendingSegments::default();
-        let mut whole = Vec::new();
-        let mut replaced = Vec::new();
-        // Use a separate `SegmentContext` (trash, loss flag and cache): these files are neither published nor
-        // acknowledged.
-        let disk = self.env.disk.clone();
-        let objects = self.home.objects.clone();
-        let home = SegmentContext::new(disk, self.options.segment_cache_bytes_max, objects);
-        for offer in dedup_offers(offers) {
-            self.check_open()?;
-            let source = self.open_received(&offer, &home)?;
-            let dropped: BTreeSet<Shard> = offer.dropped.into_iter().collect();
-            let wanted = shards - &dropped;
-            if has_only(&source, &wanted)? {
-                whole.push(source);
-                continue;
-            }
-            if let Some(part) = restrict_shared(&source, &wanted) {
-                whole.push(Arc::new(OpenSegment::new(part, source.path().to_owned(), home.clone())));
-                continue;
-            }
-            if self.check_rewrite_space(&source).is_err() {
-                // Keep staged objects: they use little disk space and would have to be fetched again after a
-                // failure.
-                let is_here = |copy: &mut Arc<OpenSegment>| !copy.is_tiered();
-                self.remove_replaced(replaced.extract_if(.., is_here).collect())?;
-                self.check_rewrite_space(&source)?;
-            }
-            let SegmentMeta { id, level, .. } = source.meta;
-            let selection = ShardSelection { shards: Some(&wanted), dropped: &DroppedShards::default() };
-            let target = Target::new(id, level, selection);
-            replaced.push(source.clone());
-            merge::write(self, &target, &[source], floors)?
-                .into_iter()
-                .for_each(|segment| named.push(segment));
-        }
-        self.check_space("install segments", self.options.min_free_bytes)?;
-        for source in whole {
-            named.push(self.rename_received(&source)?);
-        }
-        self.remove_replaced(replaced)?;
-        Ok(named)
-    }
-
-    fn check_rewrite_space(&self, source: &OpenSegment) -> Result<(), StoreError> {
-        let needed = self.options.min_free_bytes.saturating_add(source.meta.info.bytes);
-        self.check_space("rewrite a received segment", needed)
-    }
-
-    /// Makes the rewritten segments durable, then deletes the received files that they replace.
-    fn remove_replaced(&self, copies: Vec<Arc<OpenSegment>>) -> Result<(), StoreError> {
-        self.sync_segments_dir()?;
-        let (staged, here): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.is_tiered());
-        self.discard_staged(
-            staged.iter().filter_map(|copy| self.home.staging.take(&copy.meta.info)).collect(),
-        )?;
-        let remove = |copy: &Arc<OpenSegment>| self.env.disk.remove_file(copy.path());
-        here.iter().try_for_each(remove).map_err(io("remove a received segment"))
-    }
-
-    /// Opens a received segment at its temporary path and assigns it a segment id.
-    fn open_received(
-        &self,
-        offer: &SegmentOffer,
-        home: &SegmentContext,
-    ) -> Result<Arc<OpenSegment>, StoreError> {
-        let (received, tiered) = match self.home.staging.get(&offer.info) {
-            Some(StagedSegment { path, tiered }) => (path, Some(tiered)),
-            None => {
-                let received = whole_path(&segments_dir(&self.options), &offer.info);
-                open_verified(&self.env.disk, &received, &offer.info)?;
-                (received, None)
-            }
-        };
-        let id = self.new_segment_id();
-        let now = self.env.clock.now_unix_nanos();
-        let meta = SegmentMeta {
-            tiered,
-            deduplicated_unix_nano: offer.deduplicated_unix_nano,
-            may_have_duplicates: offer.may_have_duplicates
-                || !self.overlapping_segments(&offer.info).is_empty(),
-            ..SegmentMeta::new(id, offer.level, offer.info.clone(), now)
-        };
-        Ok(Arc::new(OpenSegment::new(meta, received, home.clone())))
-    }
-
-    /// Renames a received segment to its final path and opens it.
-    fn rename_received(&self, source: &OpenSegment) -> Result<Arc<OpenSegment>, StoreError> {
-        let path = local_path(&segments_dir(&self.options), &source.meta);
-        self.env.disk.rename(source.path(), &path).map_err(io("rename a received segment"))?;
-        self.adopt(source.meta.clone(), &path)
     }
 }
 

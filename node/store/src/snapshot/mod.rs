@@ -6,7 +6,7 @@
 //! grow, so replicas that install each other's segments converge.
 
 mod export;
-pub(super) mod receive;
+pub(crate) mod receive;
 mod install;
 mod staging;
 
@@ -19,6 +19,7 @@ use oteld_types::{LogPosition, LogPrefix, ReplicaId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::compaction::flush::Flusher;
 use crate::compaction::merge::segment_read_error;
 use crate::engine::Engine;
 use crate::engine::state::State;
@@ -30,7 +31,9 @@ use crate::manifest::log_gaps::Source;
 use crate::memtable::{Memtable, PartId};
 use crate::segment::open::OpenSegment;
 use crate::segment::{AppliedId, SegmentInfo};
+pub(crate) use export::Exporter;
 pub use receive::IncomingSegment;
+pub(crate) use receive::Installer;
 
 /// Describes a snapshot segment that a peer can copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,7 +260,11 @@ impl Engine {
     }
 
     /// Takes a snapshot for a peer; see [`crate::Store::snapshot`] and [`crate::Store::initial_snapshot`].
-    pub(crate) async fn snapshot(self: &Arc<Self>, is_initial: bool) -> Result<Snapshot, StoreError> {
+    pub(crate) async fn snapshot(
+        self: &Arc<Self>,
+        flusher: &Flusher,
+        is_initial: bool,
+    ) -> Result<Snapshot, StoreError> {
         loop {
             let (installed, last_install, is_log_enough) = {
                 let state = self.state.lock();
@@ -268,7 +275,7 @@ impl Engine {
             if !is_log_enough {
                 // Flush, so that entries that may soon be truncated from the log are in the snapshot's
                 // segments.
-                self.flush().await?;
+                flusher.flush().await?;
             }
             let take = |state: &State| {
                 // The peer tails from `last_install`, because later parts may not be in any segment yet. It can pass a
