@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use oteld_columnar::model::{AnyValue, Attributes};
-use oteld_types::policy::{KeyAction, MASK};
+use oteld_types::policy::{KeyAction, MASK, PATH_SEPARATOR};
 
 use super::{ARC_BYTES, DecodeError, Decoder};
 
@@ -73,7 +73,7 @@ impl Decoder<'_> {
         Ok(true)
     }
 
-    /// An entry of a nested map matches by its own key or by its dotted path, which is how queries name it.
+    /// An entry of a nested map matches by the last keys of its path, because senders and shippers wrap values in further maps.
     fn redact_at(&mut self, path: &str, value: &mut AnyValue) -> Result<(), DecodeError> {
         match value {
             AnyValue::String(text) => {
@@ -95,8 +95,12 @@ impl Decoder<'_> {
                 for (key, mut value) in std::mem::take(entries) {
                     // The charge also bounds the time for a long path with many entries.
                     self.ticket.charge(path.len())?;
-                    let path = if path.is_empty() { key.to_string() } else { format!("{path}.{key}") };
-                    if self.redact_entry(&[&key, &path], &path, &mut value)? {
+                    let path = if path.is_empty() {
+                        key.to_string()
+                    } else {
+                        format!("{path}{PATH_SEPARATOR}{key}")
+                    };
+                    if self.redact_entry(&[&path], &path, &mut value)? {
                         entries.push((key, value));
                     }
                 }

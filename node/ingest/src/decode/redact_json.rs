@@ -2,7 +2,7 @@
 //!
 //! The rest of the text stays as it is. A line that is cut off or malformed is redacted as far as it is JSON.
 
-use oteld_types::policy::{KeyAction, MASK, Redactor};
+use oteld_types::policy::{KeyAction, MASK, PATH_SEPARATOR, Redactor};
 use serde_json::json;
 
 use super::json::lexer::{Lexer, ParseError, Token};
@@ -10,8 +10,10 @@ use super::{DecodeError, Decoder};
 
 /// Deeper values are masked.
 const DEPTH_MAX: usize = 32;
-/// Longer paths are cut, which bounds the time for each entry.
+/// Rules see only the end of a longer path, which bounds the time for each entry.
 const PATH_BYTES_MAX: usize = 1024;
+/// A path has only the start of a longer name, so that its end also has the parent's name.
+const NAME_BYTES_MAX: usize = PATH_BYTES_MAX / 2;
 
 impl Decoder<'_> {
     /// Returns `None` if no rule changes `text`, which is the value at `path`.
@@ -28,6 +30,7 @@ fn redact(redactor: &Redactor, path: &str, text: &str, depth: usize) -> Option<S
     let mut lexer = Lexer::new(text);
     let mut next =
         if matches!(lexer.peek(), Some(b'{' | b'[')) { Some(0) } else { Some(find_json(text, 0)?) };
+    let path = path_end(path);
     let mut rewriter =
         Rewriter { redactor, text, lexer, path: path.to_owned(), output: String::new(), copied: 0 };
     while let Some(start) = next {
@@ -38,6 +41,10 @@ fn redact(redactor: &Redactor, path: &str, text: &str, depth: usize) -> Option<S
         next = find_json(text, rewriter.lexer.position());
     }
     (rewriter.copied > 0).then(|| rewriter.output + &text[rewriter.copied..])
+}
+
+fn path_end(path: &str) -> &str {
+    &path[path.floor_char_boundary(path.len().saturating_sub(PATH_BYTES_MAX))..]
 }
 
 /// Returns the start of the next JSON object at or after `from`, or of the quoted string that escapes one, as in logfmt.
@@ -66,7 +73,7 @@ struct Rewriter<'a> {
     redactor: &'a Redactor,
     text: &'a str,
     lexer: Lexer<'a>,
-    /// The dotted path of the current value.
+    /// The path of the current value.
     path: String,
     /// The result for the first `copied` bytes of `text`.
     output: String,
@@ -104,7 +111,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// An entry matches by its own key or by its dotted path, as in a map.
+    /// An entry matches by the last keys of its path, as in a map.
     fn members(&mut self, depth: usize) -> Result<(), ParseError> {
         self.lexer.value()?;
         let parent_len = self.path.len();
@@ -115,9 +122,10 @@ impl Rewriter<'_> {
             let start = self.lexer.position();
             let Some(name) = self.lexer.name(is_first)? else { break };
             self.path.truncate(parent_len);
-            self.path.extend((parent_len > 0).then_some('.'));
-            self.path.push_str(&name[..name.floor_char_boundary(PATH_BYTES_MAX.saturating_sub(parent_len))]);
-            let action = [&*name, &self.path].into_iter().filter_map(|key| self.redactor.action(key)).min();
+            self.path.extend((parent_len > 0).then_some(PATH_SEPARATOR));
+            self.path.push_str(&name[..name.floor_char_boundary(NAME_BYTES_MAX)]);
+            let action =
+                [&*name, path_end(&self.path)].into_iter().filter_map(|key| self.redactor.action(key)).min();
             if action == Some(KeyAction::Drop) {
                 self.skip_and_replace(start, "")?;
             } else {

@@ -227,6 +227,25 @@ fn json_line_keeps_its_text_beside_the_redacted_fields() {
 }
 
 #[test]
+fn dotted_rule_matches_at_any_depth() {
+    for wrapper in [
+        r#"{"a":@}"#.to_owned(),
+        r#"{"a":[{"b":@}]}"#.to_owned(),
+        format!(r#"{{"{0}":{{"{0}":{{"{0}":@}}}}}}"#, "é".repeat(600)),
+    ] {
+        let wrap = |json: &str| wrapper.replace('@', json);
+        assert_eq!(redacted_line(&wrap(r#"{"card":{"number":4}}"#)), wrap(r#"{"card":{}}"#));
+        assert_eq!(redacted_line(&wrap(r#""{\"card\":{\"number\":4}}""#)), wrap(r#""{\"card\":{}}""#));
+        let other = wrap(r#"{"discard":{"number":4},"card":{"a":{"number":4}}}"#);
+        assert_eq!(redacted_line(&other), other);
+    }
+    let stream =
+        json!({"stream": {"job": "j"}, "values": [["1", "line", {"order": {"card": {"number": 4}}}]]});
+    let (rows, _) = streams(&stream.to_string(), Some(&json_redactor()));
+    assert_eq!(pairs(&rows[0].record.attributes), r#"order={"card":{}}"#);
+}
+
+#[test]
 fn json_is_redacted_anywhere_in_a_line() {
     for prefix in [
         "2026-12-18T10:00:00Z stdout F ",
@@ -277,7 +296,7 @@ fn json_lines_are_redacted_like_their_parsed_form() {
             Value::Object(members) => {
                 let kept = members
                     .into_iter()
-                    .filter(|(key, _)| key != "password" && [path, key] != ["/card", "number"]);
+                    .filter(|(key, _)| key != "password" && !(path.ends_with("/card") && key == "number"));
                 kept.map(|(key, value)| (key.clone(), model(value, &format!("{path}/{key}"), key == "email")))
                     .collect()
             }

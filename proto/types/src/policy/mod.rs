@@ -7,7 +7,7 @@ mod quota;
 mod redaction;
 
 pub use quota::Quota;
-pub use redaction::{HashKey, KeyAction, MASK, RedactionError, RedactionRules, Redactor};
+pub use redaction::{HashKey, KeyAction, MASK, PATH_SEPARATOR, RedactionError, RedactionRules, Redactor};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use token::{

@@ -12,6 +12,9 @@ use thiserror::Error;
 /// The replacement of masked text. It is short, so that masking cannot inflate a request much.
 pub const MASK: &str = "***";
 
+/// Joins the keys of nested entries to a path. Rules treat it as punctuation, and can start to match after it.
+pub const PATH_SEPARATOR: char = '\0';
+
 const RULES_MAX: usize = 100;
 const PATTERN_BYTES_MAX: usize = 1024;
 
@@ -125,7 +128,7 @@ impl Redactor {
         self.fingerprint
     }
 
-    /// Returns the action for an attribute key. Dropping takes precedence.
+    /// Returns the action for an attribute key, or for the last keys of a [path](PATH_SEPARATOR). Dropping takes precedence.
     pub fn action(&self, key: &str) -> Option<KeyAction> {
         self.keys.iter().find(|(_, keys)| keys.is_match(key.as_bytes())).map(|(action, _)| *action)
     }
@@ -162,7 +165,7 @@ fn compile_keys(globs: &BTreeSet<String>) -> Result<Regex, RedactionError> {
             .join("[[:ascii:]&&[:^alnum:]]")
     };
     let alternatives = globs.iter().map(|glob| glob.split('*').map(literal).join(".*")).join("|");
-    let compiled = RegexBuilder::new(&format!("(?is)^(?:{alternatives})$")).build();
+    let compiled = RegexBuilder::new(&format!("(?is)(?:^|{PATH_SEPARATOR})(?:{alternatives})$")).build();
     compiled.map_err(|_| RedactionError::KeysTooLarge)
 }
 
@@ -199,6 +202,9 @@ mod tests {
             ("user.email", Some(KeyAction::Hash)),
             ("db.password.length", None),
             ("users", None),
+            ("request\0user\0email", Some(KeyAction::Hash)),
+            ("request\0superuser\0email", None),
+            ("request.user.email", None),
         ] {
             assert_eq!(redactor.action(key), action, "{key}");
         }
