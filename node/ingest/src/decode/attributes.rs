@@ -6,6 +6,7 @@ use bytes::Bytes;
 use oteld_columnar::model::identity::{ResourceIds, ScopeIds};
 use oteld_columnar::model::resource::{ENTITY_DESCRIPTION_KEYS, ENTITY_ID_KEYS, ENTITY_SCHEMA_URL};
 use oteld_columnar::model::{AnyValue, Attributes, Resource, Scope, Signal, Stream};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::malformed::otlp_items;
 use super::wire::Reader;
@@ -192,11 +193,13 @@ impl<'a> Decoder<'a> {
         mut items: impl FnMut(&mut Self, &Origin, Vec<Reader<'m>>) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
         let path = otlp_items(signal);
+        self.redaction.take();
         let group = self.resource_and_scopes(message);
         let Some((mut resource, scopes)) = self.isolate(group, message, path)? else {
             self.rejects.set_service(None);
             return Ok(());
         };
+        let resource_secret = self.take_secret(0, || hash_header(message));
         // The `job` label of a series must stay the same as in Prometheus.
         if signal != Signal::Metrics {
             self.ensure_service(&mut resource.attributes)?;
@@ -204,10 +207,12 @@ impl<'a> Decoder<'a> {
         let ids = ResourceIds::new(self.tenant, &resource);
         let resource = Arc::new(resource);
         for message in scopes {
+            self.redaction.take();
             let group = self.scope_group(message);
             let Some((scope, readers)) = self.isolate(group, message, &path[1..])? else { continue };
+            let secret = self.take_secret(resource_secret, || hash_header(message));
             let origin =
-                Origin { ids: ids.scope(&scope), resource: resource.clone(), scope: Arc::new(scope) };
+                Origin { ids: ids.scope(&scope), resource: resource.clone(), scope: Arc::new(scope), secret };
             items(self, &origin, readers)?;
         }
         self.rejects.set_service(resource.attributes.get_str(SERVICE_ATTRIBUTE));
@@ -250,12 +255,28 @@ impl<'a> Decoder<'a> {
     }
 }
 
+/// Hashes the resource or the scope of a valid group and its schema URL, as they were sent. The items can differ in a retry.
+#[cold]
+fn hash_header(mut group: Reader<'_>) -> u64 {
+    let mut hash = 0;
+    while let Ok(Some(key)) = group.key() {
+        if !matches!(key.number, 1 | 3) {
+            _ = group.skip(key);
+        } else if let Ok(bytes) = group.bytes(key) {
+            hash = xxh3_64_with_seed(bytes, hash);
+        }
+    }
+    hash
+}
+
 /// The resource and scope shared by a group of data points, log records or spans, with the ids derived from
 /// them.
 pub(super) struct Origin {
     pub(super) resource: Arc<Resource>,
     pub(super) scope: Arc<Scope>,
     pub(super) ids: ScopeIds,
+    /// The [secret](Decoder::take_secret) of both, in OTLP.
+    pub(super) secret: u64,
 }
 
 impl Origin {

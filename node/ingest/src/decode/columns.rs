@@ -7,6 +7,7 @@ use oteld_columnar::page::{RecordBuilder, Records, TextCell, ValueCell};
 
 use super::attribute_cache::AttributeCache;
 use super::attributes::read_key_value;
+use super::redact::Redaction;
 use super::wire::{Reader, WireError};
 use super::{DecodeError, Decoder};
 use crate::admit::AdmitError;
@@ -142,16 +143,16 @@ impl Decoder<'_> {
             attributes.push(*attribute);
             return Ok(());
         }
-        let had_removed_text = self.has_removed_text.replace(false);
+        let earlier = self.redaction.take();
         let Some(attribute) = self.decode_key_value(builder, reader)? else { return Ok(()) };
-        // A later use from the cache would not set the flag.
-        let is_redacted = self.has_removed_text.get();
-        self.has_removed_text.set(had_removed_text || is_redacted);
+        // A later use from the cache would not note the removal.
+        let is_cacheable = self.redaction.get() != Redaction::Removed;
+        self.note(earlier);
         attributes.push(attribute);
         // Each use of a nested value must be charged: a batch stores it once per row, and a flush decodes each copy.
         let (_, value) = builder.attribute(attribute);
         if let Some(slot) = slot
-            && !is_redacted
+            && is_cacheable
             && !matches!(builder.value(value), Scalar::Other(_))
         {
             *slot = Some((encoded, attribute));

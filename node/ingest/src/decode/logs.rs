@@ -7,7 +7,7 @@ use oteld_columnar::column::canonical::value_bytes;
 use oteld_columnar::model::{LogRecord, LogRow, RequestId, Signal, Stream, StreamId};
 use oteld_columnar::page::{LogCells, LogKey, RecordBuilder, Records};
 use oteld_types::record_uid::{ImportUid, UID_ATTRIBUTE};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::attributes::id;
 use super::columns::{Columns, ROW_BYTES, WireValue};
@@ -35,28 +35,33 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
         }
         decoder.resource_group(Signal::Logs, reader.message(key)?, |decoder, origin, items| {
             let stream = origin.stream();
+            let seed = stream.id.0 as u64 ^ origin.secret;
             if ordinal > 0 && oteld_env::mutant("ordinal-restarts-with-each-resource") {
                 ordinal = 0;
             }
             for item in items {
-                decoder.has_removed_text.set(false);
+                decoder.redaction.take();
                 let decoded = decoder.log_record(&mut columns, &mut record, item);
                 if decoder.isolate(decoded, item, ITEM)? == Some(true) {
                     decoder.ticket.charge(ROW_BYTES + FINGERPRINT_BYTES)?;
                     let builder = &mut columns.builder;
                     let mut fingerprint = Fingerprint {
                         block,
-                        hash: builder.hash_log(&record, stream.id.0 as u64),
+                        hash: builder.hash_log(&record, seed),
                         times_unix_nano: [record.time_unix_nano, record.observed_time_unix_nano],
                         has_uid: false,
                         has_secret: false,
                     };
-                    decoder.identify(builder, stream.id, &mut record, &mut fingerprint, ordinal);
-                    // Records that differ only in the removed text are no retries of each other.
-                    if decoder.has_removed_text.get() {
-                        fingerprint.hash = xxh3_64_with_seed(item.remaining(), fingerprint.hash);
-                        fingerprint.has_secret = true;
-                    }
+                    // Records that differ only in removed text are no retries of each other.
+                    let secret = decoder.take_secret(0, || xxh3_64(item.remaining()));
+                    decoder.identify(
+                        builder,
+                        (stream.id, seed ^ secret),
+                        &mut record,
+                        &mut fingerprint,
+                        ordinal,
+                    );
+                    fingerprint.hash ^= secret;
                     builder.push_log(&stream, &record);
                     fingerprints.push(fingerprint);
                 }
@@ -92,14 +97,14 @@ fn import_key(stream: StreamId, uid: ImportUid, fingerprint: &Fingerprint) -> Lo
 }
 
 /// Hashes all fields of a record, so that a sender that reuses a uid loses no distinct record. The result does not depend
-/// on the encoding or on the order of the attributes.
-fn content_id(stream: StreamId, mut record: LogRecord) -> RequestId {
+/// on the encoding or on the order of the attributes, unless `seed` does.
+fn content_id(stream: StreamId, seed: u64, mut record: LogRecord) -> RequestId {
     let time_unix_nano = record.effective_time_unix_nano();
     record.attributes.0.sort_by(|(a, _), (b, _)| a.cmp(b));
     // The id stands for the resource and the scope, which can be large.
     let bare = Arc::new(Stream { id: stream, resource: Arc::default(), scope: Arc::default() });
     let bytes = value_bytes(&LogRow { stream: bare, request: RequestId(0), ordinal: 0, record });
-    RequestId::of_content(xxh3_64_with_seed(&bytes, stream.0 as u64), time_unix_nano)
+    RequestId::of_content(xxh3_64_with_seed(&bytes, seed), time_unix_nano)
 }
 
 /// Returns whether the observed time is a separate reading of a clock that is finer than milliseconds. It then orders
@@ -111,11 +116,11 @@ fn has_precise_observed_time(record: &LogCells) -> bool {
 
 impl Decoder<'_> {
     /// Sets the deduplication key of the record at `ordinal` in the request, and the times that come from its arrival.
-    /// Notes in `fingerprint` whether a uid determines the key.
+    /// Notes in `fingerprint` whether a uid determines the key. `seed` stands for the stream and for all removed text.
     fn identify(
         &mut self,
         builder: &RecordBuilder,
-        stream: StreamId,
+        (stream, seed): (StreamId, u64),
         record: &mut LogCells,
         fingerprint: &mut Fingerprint,
         ordinal: u32,
@@ -137,7 +142,9 @@ impl Decoder<'_> {
                     record.attributes.retain(|attribute| builder.attribute(*attribute).0 != UID_ATTRIBUTE);
                     import_key(stream, uid, fingerprint)
                 }
-                None => LogKey { request: content_id(stream, builder.materialize_log(record)), ordinal: 0 },
+                None => {
+                    LogKey { request: content_id(stream, seed, builder.materialize_log(record)), ordinal: 0 }
+                }
             };
             record.request = key.request;
             record.ordinal = key.ordinal;
@@ -236,6 +243,9 @@ mod tests {
             span_id: [4; 8],
             arrival_unix_nano: 5,
         };
-        assert_eq!(format!("{:032x}", content_id(StreamId(6), record).0), "5c336f0975427f34636f6e74656e7402");
+        assert_eq!(
+            format!("{:032x}", content_id(StreamId(6), 6, record).0),
+            "5c336f0975427f34636f6e74656e7402"
+        );
     }
 }

@@ -7,11 +7,12 @@ use oteld_columnar::column::canonical::origin_bytes;
 use oteld_columnar::model::identity::{SeriesIds, kind_code};
 use oteld_columnar::model::metric::STATISTICS_SCOPE;
 use oteld_columnar::model::{Attributes, Metric, MetricKind, MetricRow, Series, Signal, Temporality};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::attributes::Origin;
 use super::malformed::{ITEM, otlp_items};
 use super::points::{DecodedPoint, PointType};
+use super::redact::Redaction;
 use super::rejects::Reason;
 use super::wire::Reader;
 use super::{ARC_BYTES, DecodeError, Decoder, unknown};
@@ -30,10 +31,10 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
         }
         let block_start = rows.len();
         let mut deltas = Vec::new();
-        decoder.resource_group(Signal::Metrics, reader.message(key)?, |decoder, origin, items| {
+        let message = reader.message(key)?;
+        decoder.resource_group(Signal::Metrics, message, |decoder, origin, items| {
             let origin_hash = xxh3_128(&origin_bytes(&origin.resource, &origin.scope));
-            // Imported statistics keep their times, or they would add to those that a front computes from the same spans.
-            let moves_deltas = *origin.scope.name != *STATISTICS_SCOPE;
+            let moves_deltas = moves_deltas(origin);
             let may_be_shared = origin.resource.attributes.get("service.instance.id").is_none();
             for item in items {
                 let first = rows.len();
@@ -49,11 +50,22 @@ pub(super) fn decode(decoder: &mut Decoder<'_>, mut reader: Reader<'_>) -> Resul
             Ok(())
         })?;
         if !deltas.is_empty() {
-            decoder.push(&mut blocks, PointBlock { rows: block_start..rows.len(), deltas })?;
+            // The series cache hides which of the other points have lost text, so any rule gives the block a secret.
+            let secret = decoder.redactor.map(|_| decoder.conceal(0, xxh3_64(message.remaining())));
+            let delta_secrets = std::mem::take(&mut decoder.delta_secrets);
+            decoder.push(
+                &mut blocks,
+                PointBlock { rows: block_start..rows.len(), deltas, secret, delta_secrets },
+            )?;
         }
     }
     decoder.notes = Notes::Points(blocks);
     Ok(rows)
+}
+
+/// Imported statistics keep their times, or they would add to those that a front computes from the same spans.
+fn moves_deltas(origin: &Origin) -> bool {
+    *origin.scope.name != *STATISTICS_SCOPE
 }
 
 /// A `Metric` message. Its descriptor is decoded only if a series is not cached or a point is rejected.
@@ -132,7 +144,13 @@ impl Decoder<'_> {
         let mut metric = LazyMetric { origin, message, kind, hash, decoded: None };
         let temporality = data.as_ref().map_or(Temporality::Unspecified, |data| data.temporality);
         let decoded = match data {
-            Some(data) if !data.points.is_empty() => self.points(rows, &mut metric, data),
+            Some(data) if !data.points.is_empty() => {
+                if self.redactor.is_some() && temporality == Temporality::Delta && moves_deltas(origin) {
+                    self.deltas_with_secrets(rows, &mut metric, &data)
+                } else {
+                    self.points(rows, &mut metric, data.point_type(), &data.points)
+                }
+            }
             // A malformed descriptor is reported even without points.
             Some(_) => self.descriptor(&mut metric).map(drop),
             None if self.reject_if_unknown(&unknown::METRIC, message)? => {
@@ -221,15 +239,44 @@ impl Decoder<'_> {
         })
     }
 
+    /// Same as [`Decoder::points`], and notes the secret of each delta whose series has lost text.
+    #[cold]
+    fn deltas_with_secrets(
+        &mut self,
+        rows: &mut MetricRows,
+        lazy: &mut LazyMetric<'_>,
+        data: &Data<'_>,
+    ) -> Result<(), DecodeError> {
+        for &reader in &data.points {
+            let index = rows.len();
+            self.points(rows, lazy, data.point_type(), &[reader])?;
+            if rows.len() == index {
+                continue;
+            }
+            // The attributes of a cached series were not decoded. Only they count, because exemplars identify nothing.
+            self.redaction.take();
+            if lazy.origin.secret == 0 {
+                self.point_attributes(data.point_type(), reader)?;
+            }
+            if lazy.origin.secret != 0 || self.redaction.get() == Redaction::Removed {
+                self.ticket.charge(2 * size_of::<(usize, u64)>())?;
+                let secret = self.conceal(lazy.origin.secret, xxh3_64(reader.remaining()));
+                self.delta_secrets.push((index, secret));
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
     fn points(
         &mut self,
         rows: &mut MetricRows,
         lazy: &mut LazyMetric<'_>,
-        data: Data<'_>,
+        point_type: PointType,
+        points: &[Reader<'_>],
     ) -> Result<(), DecodeError> {
-        let point_type = data.point_type();
         let mut last = None;
-        for reader in data.points {
+        for &reader in points {
             let decoded = self.add_point(rows, lazy, point_type, reader, &mut last);
             self.isolate(decoded, reader, ITEM)?;
         }

@@ -55,6 +55,7 @@ use crate::{Occurrence, Rejection};
 pub use json::{JsonError, schema};
 use json::{Mismatch, TranscodedRequest};
 pub use loki::{PushFormat, decode_loki_push};
+use redact::Redaction;
 use rejects::{Reason, Rejects};
 pub use remote_write::{RemoteWriteOptions, RemoteWriteVersion, WrittenCounts, decode_remote_write};
 use series_key::SeriesKey;
@@ -145,8 +146,10 @@ struct Decoder<'a> {
     tenant: &'a Tenant,
     occurrence: Occurrence,
     redactor: Option<&'a Redactor>,
-    /// Set whenever redaction removes text, after which distinct items can be equal.
-    has_removed_text: Cell<bool>,
+    /// The strongest change that the rules have made since it was last taken.
+    redaction: Cell<Redaction>,
+    /// The [secrets](Decoder::take_secret) of the deltas of the current resource, by the index of their row.
+    delta_secrets: Vec<(usize, u64)>,
     strings: RecentStrings,
     empty_string: Arc<str>,
     series: SeriesLookup<'a>,
@@ -173,7 +176,8 @@ impl<'a> Decoder<'a> {
             tenant,
             occurrence,
             redactor,
-            has_removed_text: Cell::new(false),
+            redaction: Cell::default(),
+            delta_secrets: Vec::new(),
             strings: RecentStrings::default(),
             empty_string: "".into(),
             series,

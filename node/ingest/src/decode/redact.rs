@@ -7,8 +7,41 @@ use oteld_columnar::model::{AnyValue, Attributes};
 use oteld_types::policy::{KeyAction, MASK, PATH_SEPARATOR};
 
 use super::{ARC_BYTES, DecodeError, Decoder};
+use crate::identity::conceal;
+
+/// How the rules have changed a part of a request, from the weakest change to the strongest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Redaction {
+    #[default]
+    Unchanged,
+    /// Distinct values are still distinct. An attribute from the cache does not report this.
+    Hashed,
+    /// Text is lost, so distinct items can have become equal.
+    Removed,
+}
 
 impl Decoder<'_> {
+    /// Notes a change.
+    #[inline]
+    pub(super) fn note(&self, redaction: Redaction) {
+        self.redaction.set(self.redaction.get().max(redaction));
+    }
+
+    /// Returns the *secret* of the part that was just decoded: a number that tells it from the parts that
+    /// differ only in removed text, without revealing that text. If it has lost none, this is `outer`, the secret of the part
+    /// that contains it, or 0.
+    #[inline]
+    pub(super) fn take_secret(&self, outer: u64, hash_original: impl FnOnce() -> u64) -> u64 {
+        if self.redaction.take() == Redaction::Removed { self.conceal(outer, hash_original()) } else { outer }
+    }
+
+    /// Combines a secret and the hash of unredacted bytes to a new secret.
+    #[cold]
+    pub(super) fn conceal(&self, outer: u64, hash: u64) -> u64 {
+        self.redactor
+            .map_or(0, |redactor| conceal(redactor, u128::from(outer) << 64 | u128::from(hash)) as u64)
+    }
+
     /// Appends the redacted form of an attribute, unless a rule drops it.
     #[inline]
     pub(super) fn push_attribute(
@@ -54,14 +87,14 @@ impl Decoder<'_> {
 
     /// Returns `None` if no mask matches.
     fn mask(&self, text: &[u8]) -> Option<Vec<u8>> {
-        self.redactor?.mask(text).inspect(|_| self.has_removed_text.set(true))
+        self.redactor?.mask(text).inspect(|_| self.note(Redaction::Removed))
     }
 
     fn redact_entry(&mut self, keys: &[&str], path: &str, value: &mut AnyValue) -> Result<bool, DecodeError> {
         let Some(redactor) = self.redactor else { return Ok(true) };
         match keys.iter().filter_map(|key| redactor.action(key)).min() {
             Some(KeyAction::Drop) => {
-                self.has_removed_text.set(true);
+                self.note(Redaction::Removed);
                 return Ok(false);
             }
             Some(KeyAction::Hash) => self.hash(value)?,
@@ -118,7 +151,7 @@ impl Decoder<'_> {
             AnyValue::Array(values) => return values.iter_mut().try_for_each(|value| self.hash(value)),
             // The keys may be sensitive too.
             AnyValue::KeyValues(_) => {
-                self.has_removed_text.set(true);
+                self.note(Redaction::Removed);
                 MASK.to_owned()
             }
             AnyValue::String(text) => redactor.hash(text.as_bytes()),
@@ -127,6 +160,7 @@ impl Decoder<'_> {
             AnyValue::Int(value) => redactor.hash(value.to_string().as_bytes()),
             AnyValue::Double(value) => redactor.hash(value.to_string().as_bytes()),
         };
+        self.note(Redaction::Hashed);
         *value = AnyValue::String(self.string(&hash)?);
         Ok(())
     }

@@ -6,6 +6,7 @@ use oteld_types::policy::{KeyAction, MASK, PATH_SEPARATOR, Redactor};
 use serde_json::json;
 
 use super::json::lexer::{Lexer, ParseError, Token};
+use super::redact::Redaction;
 use super::{DecodeError, Decoder};
 
 /// Deeper values are masked.
@@ -20,7 +21,7 @@ impl Decoder<'_> {
     #[inline]
     pub(super) fn redact_json(&mut self, path: &str, text: &str) -> Result<Option<String>, DecodeError> {
         let Some(redactor) = self.redactor else { return Ok(None) };
-        let redacted = redact(redactor, path, text, 0).inspect(|_| self.has_removed_text.set(true));
+        let redacted = redact(redactor, path, text, 0).inspect(|_| self.note(Redaction::Removed));
         self.ticket.charge(redacted.as_ref().map_or(0, String::capacity))?;
         Ok(redacted)
     }

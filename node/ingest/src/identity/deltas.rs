@@ -29,6 +29,10 @@ const ROUND_BYTES: f64 = 65_536.0;
 pub(crate) struct PointBlock {
     pub(crate) rows: Range<usize>,
     pub(crate) deltas: Vec<Range<usize>>,
+    /// If the tenant has redaction rules, a concealed hash of the block as it was sent.
+    pub(crate) secret: Option<u64>,
+    /// The same for each delta whose series has lost text, with the index of its row.
+    pub(crate) delta_secrets: Vec<(usize, u64)>,
 }
 
 impl PointBlock {
@@ -59,25 +63,47 @@ pub(super) fn identify(
     for (position, block) in blocks.iter().enumerate() {
         let block_hash =
             if !has_key && (has_clock_advanced(&rows[block.rows.clone()]) || block.has_precise_delta(rows)) {
-                hash_rows(&rows[block.rows.clone()])
+                block.secret.unwrap_or_else(|| hash_rows(&rows[block.rows.clone()]))
             } else {
                 xxh3_64_with_seed(&attempt.request.0.to_le_bytes(), position as u64 ^ nonce.unwrap_or(0))
             };
+        let content = nonce.map_or(Identity::Content, |nonce| Identity::Attempt { nonce });
+        for (index, secret) in block.delta_secrets.iter().filter(|_| attempt.identifies_content) {
+            if move_by_secret(&mut rows[*index].point, *secret) {
+                identity = content;
+            }
+        }
         for index in block.deltas.iter().cloned().flatten() {
             let MetricRow { series, point } = &mut rows[index];
             let mut time = point.time_unix_nano;
             if !attempt.identifies_content {
                 time += if time.is_multiple_of(SECOND_NANOS) { hash_point(point) % DELTA_OFFSETS } else { 0 };
             } else if time.is_multiple_of(MILLISECOND_NANOS) {
-                let is_unique_alone = Readings::of([point.start_time_unix_nano, time]).has_advanced();
-                let hash = if is_unique_alone { hash_point(point) } else { block_hash };
+                let hash = if has_own_interval(point) { hash_point(point) } else { block_hash };
                 time = time.saturating_add(hash % DELTA_OFFSETS);
-                identity = nonce.map_or(Identity::Content, |nonce| Identity::Attempt { nonce });
+                identity = content;
             }
             point.time_unix_nano = times.take(series.short_id(), time);
         }
     }
     identity
+}
+
+/// If so, no two replicas send this delta.
+fn has_own_interval(point: &Point) -> bool {
+    Readings::of([point.start_time_unix_nano, point.time_unix_nano]).has_advanced()
+}
+
+/// Moves a delta that is unique alone, even if its time is precise: redaction can merge the series of one export, whose
+/// points have the same time. Returns whether it did. The new time is no whole millisecond, so it does not move again.
+fn move_by_secret(point: &mut Point, secret: u64) -> bool {
+    let fraction = point.time_unix_nano % MILLISECOND_NANOS;
+    let is_unique_alone = fraction != 0 || has_own_interval(point);
+    if is_unique_alone {
+        point.time_unix_nano =
+            (point.time_unix_nano - fraction).saturating_add(1 + secret % (DELTA_OFFSETS - 1));
+    }
+    is_unique_alone
 }
 
 /// If so, no two replicas send these points.

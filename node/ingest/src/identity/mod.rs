@@ -90,10 +90,10 @@ pub fn conceal(redactor: &Redactor, hash: u128) -> u128 {
 }
 
 impl Evidence {
-    /// [Conceals](conceal) the hashes of the log records that redaction has changed. The others keep their identities, whatever
+    /// [Conceals](conceal) the hashes of the pushed entries that redaction has changed. The others keep their identities, whatever
     /// the rules and the key are.
     pub fn conceal(&mut self, redactor: &Redactor) {
-        if let Notes::Records(entries) | Notes::Entries(entries) = &mut self.0 {
+        if let Notes::Entries(entries) = &mut self.0 {
             for entry in entries.iter_mut().filter(|entry| entry.has_secret) {
                 entry.hash = conceal(redactor, entry.hash.into()) as u64;
             }

@@ -33,7 +33,7 @@ pub(crate) struct Fingerprint {
     pub(crate) times_unix_nano: [u64; 2],
     /// Whether the sender has declared that equal records are copies. The decoder has then set the key.
     pub(crate) has_uid: bool,
-    /// Whether `hash` covers text that redaction has removed.
+    /// Whether `hash` covers text that redaction has changed, and is not concealed yet.
     pub(crate) has_secret: bool,
 }
 

@@ -3,4 +3,5 @@
 mod attribute_cache;
 mod identity;
 mod loki;
+mod redacted_identity;
 mod series_cache;

@@ -19,6 +19,7 @@ use oteld_columnar::page::LogCells;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::columns::{Columns, ROW_BYTES, WireValue};
+use super::redact::Redaction;
 use super::rejects::Reason;
 use super::service::SERVICE_LABELS;
 use super::wire::Reader;
@@ -77,8 +78,8 @@ struct PushedStream {
     stream: Arc<Stream>,
     /// The seed of its entries' hashes.
     seed: u64,
-    /// Whether redaction has changed its labels.
-    is_redacted: bool,
+    /// How the rules have changed its labels.
+    redaction: Redaction,
 }
 
 /// The state of decoding one request.
@@ -113,21 +114,22 @@ impl Push<'_> {
         let mut resource = Resource::default();
         normalize(&mut labels);
         let has_attribute = labels.iter().any(|(name, _)| name == SERVICE_ATTRIBUTE);
-        let mut is_redacted = false;
+        decoder.redaction.take();
         for (name, value) in &labels {
             let key = if name == SERVICE_LABELS[0] && !has_attribute { SERVICE_ATTRIBUTE } else { name };
-            is_redacted |= add_attribute(decoder, &mut resource.attributes, key, value)?;
+            add_attribute(decoder, &mut resource.attributes, key, value)?;
         }
+        let redaction = decoder.redaction.get();
         decoder.ensure_service(&mut resource.attributes)?;
         let id = stream_id(decoder.tenant, &resource, &self.scope);
         let stream = Arc::new(Stream { id, resource: Arc::new(resource), scope: self.scope.clone() });
-        Ok(PushedStream { stream, seed: hash_pairs(hash_text(0, "") ^ id.0 as u64, &labels), is_redacted })
+        Ok(PushedStream { stream, seed: hash_pairs(hash_text(0, "") ^ id.0 as u64, &labels), redaction })
     }
 
     /// Adds the row of an entry, or rejects the entry if it or its stream is malformed.
     fn add(&mut self, stream: Option<&PushedStream>, entry: Option<Entry<'_>>) -> Result<(), DecodeError> {
         let decoder = &mut self.decoder;
-        let (Some(PushedStream { stream, seed, is_redacted }), Some(mut entry)) = (stream, entry) else {
+        let (Some(PushedStream { stream, seed, redaction }), Some(mut entry)) = (stream, entry) else {
             decoder.rejects.add(
                 if stream.is_none() { Reason::StreamLabels } else { Reason::EntryShape },
                 1,
@@ -138,6 +140,7 @@ impl Push<'_> {
                 .set_service(stream.and_then(|of| of.stream.resource.attributes.get_str(SERVICE_ATTRIBUTE)));
             return Ok(());
         };
+        decoder.redaction.set(*redaction);
         let builder = &mut self.columns.builder;
         let mut record = LogCells {
             request: decoder.occurrence.id,
@@ -153,12 +156,10 @@ impl Push<'_> {
             record.request = decoder.occurrence.id_with_time();
             decoder.uses_arrival_time = true;
         }
-        let mut has_secret = *is_redacted
-            || decoder.redactor.is_some() && builder.value(record.body) != Scalar::Text(&entry.line);
         normalize(&mut entry.metadata);
         let mut attributes = Attributes::default();
         for (name, value) in &entry.metadata {
-            has_secret |= add_attribute(decoder, &mut attributes, name, value)?;
+            add_attribute(decoder, &mut attributes, name, value)?;
         }
         record.trace_id = take_id(&mut attributes, "trace_id");
         record.span_id = take_id(&mut attributes, "span_id");
@@ -176,7 +177,7 @@ impl Push<'_> {
             hash,
             times_unix_nano,
             has_uid: false,
-            has_secret,
+            has_secret: decoder.redaction.get() != Redaction::Unchanged,
         });
         builder.push_log(stream, &record);
         Ok(())
@@ -198,18 +199,15 @@ fn hash_pairs(seed: u64, pairs: &Pairs<'_>) -> u64 {
     pairs.iter().fold(seed, |hash, (name, value)| hash_text(hash_text(hash, name), value))
 }
 
-/// Appends an attribute after redaction. Returns whether that has changed or dropped it.
+/// Appends an attribute after redaction.
 fn add_attribute(
     decoder: &mut Decoder<'_>,
     to: &mut Attributes,
     key: &str,
     value: &str,
-) -> Result<bool, DecodeError> {
+) -> Result<(), DecodeError> {
     let attribute = (decoder.string(key)?, AnyValue::String(decoder.string(value)?));
-    let index = to.0.len();
-    decoder.push_attribute(to, attribute)?;
-    Ok(decoder.redactor.is_some()
-        && !matches!(to.0.get(index), Some((_, AnyValue::String(kept))) if **kept == *value))
+    decoder.push_attribute(to, attribute)
 }
 
 /// Removes and returns the id in the attribute `key`, if queries would show the record's field with the same text. The

@@ -95,7 +95,7 @@ impl<'m> SeriesFactory<'m> {
             let help = declare(decoder, &mut attributes, metadata)?;
             decoder.push_text(&mut attributes, HELP_KEY, help)?;
         }
-        let Origin { resource, scope, ids } = match self.targets.entry((job, instance)) {
+        let Origin { resource, scope, ids, .. } = match self.targets.entry((job, instance)) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(origin(decoder, job, instance)?),
         };
@@ -178,7 +178,7 @@ fn origin(decoder: &mut Decoder<'_>, job: &str, instance: &str) -> Result<Origin
         }
     }
     let ids = ResourceIds::new(decoder.tenant, &resource).scope(&scope);
-    Ok(Origin { resource: Arc::new(resource), scope: Arc::new(scope), ids })
+    Ok(Origin { resource: Arc::new(resource), scope: Arc::new(scope), ids, secret: 0 })
 }
 
 impl Decoder<'_> {
