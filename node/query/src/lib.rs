@@ -45,7 +45,6 @@
 //! ```
 
 pub mod sampling;
-pub mod crossing;
 pub mod search;
 pub mod semi_join;
 mod selection;
@@ -59,7 +58,7 @@ mod dispatch;
 mod restriction;
 mod tenant_label;
 
-pub use dispatch::{Extent, LeafCaches, LeafReply, LeafRequest, Partitioning, Request, leaf};
+pub use dispatch::{Extent, LeafCaches, LeafReply, LeafRequest, Partitioning, Request, TraceReach, leaf};
 pub use oteld_analysis as analysis;
 pub use oteld_logql as logql;
 pub use oteld_promql as promql;

@@ -1,12 +1,16 @@
 //! Tests that the traces that cross a change of the shard count are evaluated and sampled as a whole.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use oteld_env::Random;
 use serde_json::{Value, json};
 
 use crate::power::Alone;
 use crate::process::{PATIENCE, until, until_within};
 use crate::send::{Export, Front, Way, spans};
-use crate::senders::SECOND;
+use crate::senders::{self, SECOND};
 
 const TRACES: usize = 60;
 const HOUR: u64 = 3600 * SECOND;
@@ -37,6 +41,22 @@ async fn store_traces(front: &Front, change: u64) {
             front.store(&span(trace, id, start), Way::HttpProtobuf).await;
         }
     }
+}
+
+/// Returns the time of the change, which is in the past.
+async fn change_shard_count(alone: &Alone) -> u64 {
+    let front = &alone.front;
+    // A change takes a day, so it is made two days ago.
+    alone.say(r#"{"do":"clock","offset_ms":-172800000}"#);
+    front.expect_ctl("shards count 3", 0, &[]);
+    alone.say(r#"{"do":"clock","offset_ms":0}"#);
+    let layouts: Value = serde_json::from_str(&front.expect_ctl("-o json shards width", 0, &[])).unwrap();
+    let change = layouts[1]["from_unix_nano"].as_u64().unwrap();
+    until("the new shards are open", async || {
+        front.send(&spans("probe", 999, [(1, change + 5 * HOUR)]), Way::HttpProtobuf).await
+    })
+    .await;
+    change
 }
 
 /// The two hours on each side of a change.
@@ -71,16 +91,7 @@ async fn traces_stay_whole_across_a_change_of_the_shard_count() {
     let alone = Alone::with_settings(&["meta.shards=4", "sampling.interval=1s"]);
     let _process = alone.start().await;
     let front = &alone.front;
-    // A change takes a day, so it is made two days ago.
-    alone.say(r#"{"do":"clock","offset_ms":-172800000}"#);
-    front.expect_ctl("shards count 3", 0, &[]);
-    alone.say(r#"{"do":"clock","offset_ms":0}"#);
-    let layouts: Value = serde_json::from_str(&front.expect_ctl("-o json shards width", 0, &[])).unwrap();
-    let change = layouts[1]["from_unix_nano"].as_u64().unwrap();
-    until("the new shards are open", async || {
-        front.send(&spans("probe", 999, [(1, change + 5 * HOUR)]), Way::HttpProtobuf).await
-    })
-    .await;
+    let change = change_shard_count(&alone).await;
     store_traces(front, change).await;
 
     let around = Surroundings { front, change };
@@ -136,4 +147,91 @@ async fn traces_stay_whole_across_a_change_of_the_shard_count() {
     assert_eq!(around.search("{ kind = client } >> { status = error }").await.len(), TRACES / 2);
     assert_eq!(around.search("{} | count() < 3").await, Vec::<Value>::new());
     assert_eq!(around.edges().await, edges);
+}
+
+/// A span of the model. Its id is its position in its trace, from 1.
+struct ModelSpan {
+    name: &'static str,
+    /// 0 for a root.
+    parent: u64,
+    start: u64,
+}
+
+/// Returns a trace whose spans are up to 20 hours apart, and that can have several roots.
+fn distant_trace(random: &Random, change: u64) -> Vec<ModelSpan> {
+    let span = |position| ModelSpan {
+        name: ["a", "b"][random.in_range(0..2) as usize],
+        parent: random.in_range(0..position),
+        // No span overlaps a whole second, at which the ranges begin and end.
+        start: change - 10 * HOUR + random.in_range(0..20 * 3600) * SECOND + random.in_range(1..SECOND / 2),
+    };
+    (1..random.in_range(2..6)).map(span).collect()
+}
+
+fn has_parent_a(trace: &[ModelSpan], span: &ModelSpan) -> bool {
+    span.parent > 0 && trace[span.parent as usize - 1].name == "a"
+}
+
+/// A query through whose every span a trace is found, and the spans that it selects.
+type Case = (&'static str, fn(&[ModelSpan], &ModelSpan) -> bool);
+
+const CASES: [Case; 4] = [
+    (r#"{ name = "a" } > { name = "b" }"#, |trace, span| span.name == "b" && has_parent_a(trace, span)),
+    (r#"{ name = "a" } && { name = "b" }"#, |trace, span| trace.iter().any(|other| other.name != span.name)),
+    (r#"{ name = "a" } !> { name = "b" }"#, |trace, span| span.name == "b" && !has_parent_a(trace, span)),
+    (r#"{ name =~ "a|b" } | count() < 3"#, |trace, _| trace.len() < 3),
+];
+
+/// Returns the numbers of the newest traces that match, which count from 1.
+fn model_search(
+    traces: &[Vec<ModelSpan>],
+    (_, selects): Case,
+    time: &Range<u64>,
+    limit: usize,
+) -> BTreeSet<u128> {
+    let matching = traces.iter().zip(1..).filter(|(trace, _)| trace.iter().any(|span| selects(trace, span)));
+    let mut ranks = Vec::from_iter(matching.filter_map(|(trace, number)| {
+        let latest = trace.iter().map(|span| span.start).filter(|start| time.contains(start)).max()?;
+        Some((Reverse(latest), number))
+    }));
+    ranks.sort_unstable();
+    ranks.into_iter().take(limit).map(|(_, number)| number).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_traces_and_several_roots_match_as_without_a_change() {
+    let alone = Alone::with_settings(&["meta.shards=4"]);
+    let _process = alone.start().await;
+    let front = &alone.front;
+    let change = change_shard_count(&alone).await;
+    let random = Random::from_seed(2);
+    let traces = Vec::from_iter((0..120).map(|_| distant_trace(&random, change)));
+    let items = traces.iter().zip(1..).flat_map(|(trace, number)| {
+        let spans = trace.iter().zip(1..);
+        spans
+            .map(move |(span, id)| senders::span((number, id, span.parent), span.name, span.start, json!({})))
+    });
+    senders::send(front, "traces", &[("service.name", "shop")], items.collect()).await;
+
+    for middle in [change - 6 * HOUR, change, change + 6 * HOUR] {
+        let around = Surroundings { front, change: middle };
+        // The end of a search includes the second that it names.
+        let searched = middle - 2 * HOUR..middle + 2 * HOUR + SECOND;
+        for case @ (query, selects) in CASES {
+            for limit in [3, 200] {
+                let body =
+                    around.ask("/tempo/api/search", &[("q", query), ("limit", &limit.to_string())]).await;
+                let number =
+                    |trace: &Value| u128::from_str_radix(trace["traceID"].as_str().unwrap(), 16).unwrap();
+                let found = BTreeSet::from_iter(body["traces"].as_array().into_iter().flatten().map(number));
+                assert_eq!(found, model_search(&traces, case, &searched, limit), "{query}, limit {limit}");
+            }
+            let spans = traces.iter().flat_map(|trace| trace.iter().filter(move |span| selects(trace, span)));
+            let count = spans.filter(|span| span.start.abs_diff(middle) < 2 * HOUR).count();
+            let body = around
+                .ask("/tempo/api/metrics/query", &[("q", &format!("{query} | count_over_time()"))])
+                .await;
+            assert_eq!(body["series"][0]["value"].as_f64().unwrap_or(0.0), count as f64, "{query}: {body}");
+        }
+    }
 }

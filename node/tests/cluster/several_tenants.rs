@@ -206,6 +206,14 @@ async fn search_that_ends_before_the_oldest_candidate_says_so() {
     responds(search("{} | count() > 4"), "examines only the newest 20 traces").await;
     let rare = answer(search(&format!("{{}} > {{ trace:id = \"{:032x}\" }}", 140))).await;
     assert!(rare.starts_with("200") && rare.contains(&format!("{:x}\"", 140)), "{rare}");
+    // The rare span is in another tenant, and a day before the range.
+    let front = |tenant| server.front.of_tenant(tenant);
+    let order = span((9999, 1, 0), "order", end - 86_400 * SECOND, json!({}));
+    send(&front("bank"), "traces", &[("service.name", "orders")], json!([order])).await;
+    let mails = (9999..10_100).map(|trace| span((trace, 2, 1), "mail", end - 60 * SECOND + trace, json!({})));
+    send(&front("shop"), "traces", &[("service.name", "mails")], mails.collect()).await;
+    let distant = answer(search(r#"{ name = "order" } > { name = "mail" }"#)).await;
+    assert!(distant.starts_with("200") && distant.contains(&format!("{:x}\"", 9999)), "{distant}");
     let metrics = expand("/tempo/api/metrics/query?q={} > {} | count_over_time()&RANGE", end);
     let response = server.get(&metrics, BOTH).send().await.unwrap();
     assert!(response.headers()["warning"].to_str().unwrap().contains("within each tenant"));

@@ -5,11 +5,11 @@ use std::ops::Range;
 use oteld_analysis::statistics::overflow::FirstNamesRequest;
 use oteld_analysis::trace::with_margin;
 use oteld_columnar::model::Signal;
+use oteld_traceql::ast::Spanset;
 use oteld_traceql::{NamesOf, NamesRequest};
 
 use super::LeafRequest;
-use crate::crossing::with_whole_traces;
-use crate::semi_join::ParsedQuery;
+use crate::semi_join::{ParsedQuery, TraceIdsRequest};
 
 /// The rows that a request may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +20,27 @@ pub enum Extent {
     From(u64),
     /// The tenant's spans that have not expired. A span is in a query's range however early it started.
     Spans,
+}
+
+/// The spans that a request must see together with the others of their trace.
+#[derive(Clone, Debug)]
+pub struct TraceReach {
+    /// The request finds its traces through the spans of this query that overlap the time range.
+    pub query: Spanset,
+    pub time_unix_nano: Range<u64>,
+    /// If set, it finds them through all spans of the range, and reads no others.
+    pub is_bounded: bool,
+}
+
+impl TraceReach {
+    /// Returns the reach of a request that reads its traces without time bounds.
+    pub fn whole(query: Spanset, time_unix_nano: Range<u64>) -> Self {
+        TraceReach { query, time_unix_nano, is_bounded: false }
+    }
+
+    fn bounded(time_unix_nano: Range<u64>) -> Self {
+        TraceReach { query: Spanset::all(), time_unix_nano, is_bounded: true }
+    }
 }
 
 impl LeafRequest {
@@ -49,7 +70,8 @@ impl LeafRequest {
             | Self::Names(_)
             | Self::SpanMetrics(_)
             | Self::Compare(_)
-            | Self::Orphans(_)
+            | Self::Candidates(_)
+            | Self::Presence(_)
             | Self::Operations(_)
             | Self::Senders(_) => Extent::Spans,
             _ => Extent::From(0),
@@ -74,23 +96,33 @@ impl LeafRequest {
         }
     }
 
-    /// Returns the times of the spans that the request must see together with the others of their trace; `None` if it
-    /// evaluates single spans, or ranks similar traces from its cache.
-    pub fn trace_reach(&self) -> Option<Range<u64>> {
-        let queried = match self {
+    /// Returns `None` if the request evaluates single spans, or reads none.
+    pub fn trace_reach(&self) -> Option<TraceReach> {
+        let whole = |query: &Spanset, time: &Range<u64>| Some(TraceReach::whole(query.clone(), time.clone()));
+        match self {
             Self::Compute(request) | Self::FirstNames(FirstNamesRequest(request)) => {
-                return request.trace_reach();
+                request.trace_reach().map(TraceReach::bounded)
             }
-            Self::Operations(request) => return Some(with_margin(&request.time_unix_nano)),
-            Self::Search(request) if request.needs_whole_traces() => request.time_unix_nano.clone(),
-            _ if !self.evaluates_whole_traces() => return None,
-            Self::SpanMetrics(request) => request.intervals.time_unix_nano(),
-            Self::Compare(request) => request.intervals.time_unix_nano(),
-            Self::TraceIds(request) => request.time_unix_nano.clone(),
-            Self::Names(request) => request.time_unix_nano.clone(),
-            _ => return None,
-        };
-        Some(with_whole_traces(&queried))
+            Self::Operations(request) => Some(TraceReach::bounded(with_margin(&request.time_unix_nano))),
+            Self::Search(request) if request.needs_whole_traces() => {
+                whole(&request.query, &request.time_unix_nano)
+            }
+            Self::Names(NamesRequest { of: NamesOf::Values { field, query }, time_unix_nano })
+                if field.is_trace_level() =>
+            {
+                whole(query, time_unix_nano)
+            }
+            _ if !self.evaluates_whole_traces() => None,
+            Self::SpanMetrics(request) => whole(&request.query, &request.intervals.time_unix_nano()),
+            Self::Compare(request) => whole(&request.comparison.of, &request.intervals.time_unix_nano()),
+            Self::TraceIds(TraceIdsRequest { query: ParsedQuery::Spans(query), time_unix_nano })
+            | Self::Names(NamesRequest {
+                of: NamesOf::Attributes { query: Some(query), .. } | NamesOf::Values { query, .. },
+                time_unix_nano,
+            }) => whole(query, time_unix_nano),
+            Self::Similar(request) => whole(&Spanset::all(), &request.time_unix_nano),
+            _ => None,
+        }
     }
 
     /// Returns whether the replies of several tenants merge like those of several shards. A new request is refused for several
@@ -109,6 +141,6 @@ impl LeafRequest {
             || is_logs
             || is_traces
             || is_errors
-            || matches!(self, TraceIds(_) | Versions(_) | Senders(_))
+            || matches!(self, TraceIds(_) | Candidates(_) | Presence(_) | Versions(_) | Senders(_))
     }
 }

@@ -5,8 +5,6 @@
 mod extent;
 mod subqueries;
 
-use std::collections::BTreeSet;
-
 use oteld_analysis::errors::join;
 use oteld_analysis::statistics::{
     self, checkpoints, compute, counts, fingerprints, links, overflow, revisions, series, zeros,
@@ -16,13 +14,13 @@ use oteld_logql as logql;
 use oteld_logql::view::log_labels_bytes;
 use oteld_promql::{self as promql, rollup};
 use oteld_query_foundation::{LeafContext, QueryError, changes, versions};
-use oteld_traceql as traceql;
+use oteld_traceql::{self as traceql, crossing};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-pub use self::extent::Extent;
+pub use self::extent::{Extent, TraceReach};
 use crate::sampling::{self, SampledScan};
-use crate::{copy_search, crossing, deletion, export};
+use crate::{copy_search, deletion, export};
 use crate::{semi_join, senders, usage};
 
 /// The part of a query that runs on every storage node (a leaf).
@@ -111,7 +109,8 @@ requests! {
     Names(traceql::NamesRequest) -> traceql::NamesReply = traceql::names::leaf;
     SpanMetrics(traceql::MetricsRequest) -> traceql::MetricsReply = traceql::metrics::leaf;
     Compare(Box<traceql::CompareRequest>) -> traceql::CompareReply = traceql::compare::leaf;
-    Orphans(crossing::OrphansRequest) -> BTreeSet<[u8; 16]> = crossing::orphans;
+    Candidates(crossing::CandidatesRequest) -> Vec<[u8; 16]> = crossing::candidates;
+    Presence(crossing::PresenceRequest) -> Vec<[u8; 16]> = crossing::presence;
 
     // Semi-joins.
     TraceIds(semi_join::TraceIdsRequest) -> semi_join::TraceIdsReply = semi_join::leaf;
@@ -217,8 +216,10 @@ impl LeafRequest {
             | Self::Stored(_)
             | Self::DeletedRows(_)
             | Self::DeletionPreview(_)
-            | Self::Orphans(_)
+            | Self::Candidates(_)
             | Self::TraceCount(_) => Partitioning::ByShard,
+            // Each partition would test the same trace filters.
+            Self::Presence(_) => Partitioning::None,
             // Each partition would look up every selector, which is most of the work of small queries.
             Self::SamplesBatch(_) => Partitioning::None,
             // Each set of shards would have its own vector index.
@@ -264,7 +265,8 @@ impl LeafRequest {
                 | Self::Names(_)
                 | Self::SpanMetrics(_)
                 | Self::Compare(_)
-                | Self::Orphans(_)
+                | Self::Candidates(_)
+                | Self::Presence(_)
                 | Self::TraceIds(_)
                 | Self::Errors(_)
                 | Self::SpanErrors(_)
@@ -320,7 +322,11 @@ impl LeafReply {
             Self::StoredPoints(points) => 2 * points.memory_bytes(),
             Self::Senders(senders) => 2 * senders.bytes(),
             Self::Activity(activity) => activity.memory_bytes(),
-            Self::Rollups(_) | Self::Retained(_) | Self::TraceIds(_) | Self::Orphans(_) => 3 * wire_bytes,
+            Self::Rollups(_)
+            | Self::Retained(_)
+            | Self::TraceIds(_)
+            | Self::Candidates(_)
+            | Self::Presence(_) => 3 * wire_bytes,
             Self::Coverage(_)
             | Self::Errors(_)
             | Self::SpanErrors(_)

@@ -105,7 +105,5 @@ fn reads_only_rows(request: &LeafRequest) -> bool {
         request,
         Fingerprints(_) | Checkpoints(_) | Counts(_) | Stored(_) | Compute(_) | Links(_) | LinkedCalls(_)
     );
-    request.merges_across_tenants()
-        || is_statistics
-        || matches!(request, Export(_) | Orphans(_) | FirstNames(_))
+    request.merges_across_tenants() || is_statistics || matches!(request, Export(_) | FirstNames(_))
 }

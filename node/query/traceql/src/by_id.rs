@@ -32,7 +32,7 @@ pub struct TracesReply {
 
 impl TracesReply {
     /// Returns the tenant label of the spans; empty if they have none.
-    pub(crate) fn tenant(&self) -> &str {
+    pub fn tenant(&self) -> &str {
         self.streams
             .first()
             .and_then(|(_, resource, _)| resource.attributes.get_str(TENANT_LABEL))

@@ -7,7 +7,10 @@ use std::ops::Range;
 use foldhash::HashSet;
 use oteld_columnar::index::trace_id_hash;
 use oteld_columnar::model::Signal;
-use oteld_columnar::scan::{Deduplication, Flow, MemoryReservation, Predicate, Projection, ScanRequest};
+use oteld_columnar::scan::{
+    ColumnBatch, Deduplication, Flow, MemoryReservation, Predicate, Projection, ScanRequest,
+};
+use oteld_query_foundation::vectorized::BatchError;
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
 
 use super::filter::Filter;
@@ -18,7 +21,7 @@ pub const LOOKUP_TRACES_MAX: usize = 4096;
 /// The number of candidates that are sorted together. Their lookups then share the blocks of each filter.
 const SURVEY_TRACES_MAX: usize = 1 << 17;
 /// Memory per trace id in a set, in bytes.
-const TRACE_BYTES: usize = 48;
+pub const TRACE_BYTES: usize = 48;
 
 /// What a query knows about the spans beyond its margin.
 enum Knowledge {
@@ -104,16 +107,10 @@ impl<'a> DistantSpans<'a> {
     /// Looks up all candidates in the queried range.
     fn survey(&mut self) -> Result<(), QueryError> {
         let DistantSpans { context, filter, .. } = *self;
-        let scope = context.scope(&self.range.queried);
-        let predicate = filter.root.predicate();
-        let request = ScanRequest {
-            deduplication: Deduplication::Off,
-            ..ScanRequest::new(Signal::Traces, &scope, &predicate)
-        };
+        let time = self.range.queried.clone();
         let mut pending = Vec::new();
         let mut memory = context.budget.reservation();
-        vectorized::scan(context, &request, &mut |mut batch| {
-            batch.retain(&filter.candidates(&batch, context.budget.profile())?);
+        scan_candidates(context, &time, filter, &mut |batch| {
             let mut trace_ids = batch.trace_ids()?;
             trace_ids.dedup();
             pending.append(&mut trace_ids);
@@ -121,7 +118,7 @@ impl<'a> DistantSpans<'a> {
             if pending.len() >= SURVEY_TRACES_MAX.min(context.budget.memory_bytes_max() / 16 / TRACE_BYTES) {
                 self.find(&mut pending)?;
             }
-            Ok(Flow::Continue)
+            Ok(())
         })?;
         self.find(&mut pending)
     }
@@ -142,8 +139,28 @@ impl<'a> DistantSpans<'a> {
     }
 }
 
-/// Returns those of the traces `wanted` that have a span in a time range, in the same order.
-fn present(
+/// Visits every copy of the spans that overlap a time range, and through which `filter` can find a trace.
+pub(super) fn scan_candidates(
+    context: &LeafContext<'_>,
+    time_unix_nano: &Range<u64>,
+    filter: &Filter,
+    visit: &mut dyn FnMut(&ColumnBatch<'_>) -> Result<(), BatchError>,
+) -> Result<(), QueryError> {
+    let scope = context.scope(time_unix_nano);
+    let predicate = filter.root.predicate();
+    let request = ScanRequest {
+        deduplication: Deduplication::Off,
+        ..ScanRequest::new(Signal::Traces, &scope, &predicate)
+    };
+    vectorized::scan(context, &request, &mut |mut batch| {
+        batch.retain(&filter.candidates(&batch, context.budget.profile())?);
+        visit(&batch).map(|()| Flow::Continue)
+    })
+}
+
+/// Returns those of the traces `wanted` that have a span in a time range, in the same order. It is fastest if they are sorted
+/// by [`trace_id_hash`].
+pub(super) fn present(
     context: &LeafContext<'_>,
     time_unix_nano: &Range<u64>,
     wanted: &[[u8; 16]],

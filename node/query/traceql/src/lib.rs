@@ -38,6 +38,7 @@ mod whole_traces;
 
 pub mod by_id;
 pub mod compare;
+pub mod crossing;
 pub mod selection;
 mod execution;
 pub mod metrics;
@@ -52,7 +53,7 @@ mod tests;
 pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use confidence::Bounds;
-pub use distant_spans::LOOKUP_TRACES_MAX;
+pub use distant_spans::{LOOKUP_TRACES_MAX, TRACE_BYTES};
 pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};

@@ -10,10 +10,11 @@ use oteld_cluster::command::Command;
 use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Rows, Signal, SpanRow, Tenant, Window};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
-use oteld_query::crossing::with_whole_traces;
 use oteld_query::sampling::{RetainedTraces, SelectRequest};
+use oteld_query::traceql::LOOKUP_TRACES_MAX;
+use oteld_query::traceql::ast::Spanset;
 use oteld_query::versions::VersionsRequest;
-use oteld_query::{QueryError, QueryErrorKind};
+use oteld_query::{QueryError, QueryErrorKind, TraceReach};
 use oteld_rpc::jobs::Job;
 use oteld_types::sampling::{TailCounts, TailPolicy};
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ use crate::derived::splits;
 use crate::jobs::ownership::Share;
 use crate::jobs::periodic::PeriodicJob;
 use crate::read::execute;
-use crate::read::execute::crossing::{CrossingTraces, listings};
+use crate::read::execute::crossing::CrossingTraces;
 use crate::read::leaf_client::LeafOptions;
 use crate::tenancy::TenantView;
 
@@ -237,15 +238,18 @@ impl SamplingTasks {
     }
 
     /// Retains the traces of a window that cross a change of the shard layout, because no shard can judge one. The copies tell
-    /// the shards of this window and of the later ones so.
+    /// the shards of this window so, and the later windows find these traces again.
     async fn copy_crossing_traces(&self, tenant: &Tenant, time: Range<u64>) -> Result<(), QueryError> {
         let view = TenantView::whole(tenant.clone());
-        let listings = listings(&self.data.read, &with_whole_traces(&time));
-        let mut crossing = CrossingTraces::new(&self.data.read, &view, listings, LeafOptions::default());
-        while let Some(traces) = crossing.next_batch().await? {
-            let spans = traces.value.into_values().flatten();
-            let unsampled = spans.filter(|row| row.span.start_time_unix_nano >= time.start);
-            self.write_spans(&tenant.sampled(), unsampled.collect()).await?;
+        let reach = TraceReach::whole(Spanset::all(), time.clone());
+        let mut crossing = CrossingTraces::new(&self.data.read, &view, reach, LeafOptions::default());
+        crossing.seek(time.clone());
+        while let Some(trace_ids) = crossing.next_batch().await? {
+            for batch in trace_ids.chunks(LOOKUP_TRACES_MAX) {
+                // Their span counts are unknown.
+                let traces = Vec::from_iter(batch.iter().map(|id| (*id, 1)));
+                self.copy_traces(tenant, &traces, time.clone()).await?;
+            }
         }
         Ok(())
     }

@@ -2,26 +2,30 @@
 //!
 //! No storage node has such a trace as a whole. They all skip it, and the front replies for it like one more node.
 
-use std::collections::BTreeSet;
-use std::iter::successors;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use oteld_cluster::state::Feature;
-use oteld_columnar::model::{Rows, Shard, SpanRow, Tenant};
-use oteld_columnar::scan::RowSet;
-use oteld_query::crossing::{ID_BYTES, OrphansRequest};
-use oteld_query::traceql::{LOOKUP_TRACES_MAX, SearchReply, TracesRequest, by_id};
-use oteld_query::{LeafContext, LeafReply, LeafRequest, QueryError, QueryErrorKind, Request, leaf};
+use oteld_columnar::model::{Rows, Shard, Signal, Tenant};
+use oteld_columnar::scan::{RowSet, ScanBudget};
+use oteld_query::semi_join::TRACES_MAX;
+use oteld_query::traceql::crossing::{CandidatesRequest, PresenceRequest};
+use oteld_query::traceql::{LOOKUP_TRACES_MAX, SearchReply, TRACE_BYTES, TracesReply, TracesRequest, by_id};
+use oteld_query::{
+    LeafContext, LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind, Request, TraceReach, leaf,
+};
 use tokio::time::Instant;
 
-use super::merge;
-use super::traceql::{self, Traces};
+use super::{merge, traceql};
 use crate::read::leaf_client::{LeafOptions, LeafResponses, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
+const ALL_TIME: Range<u64> = 0..u64::MAX;
 /// A listing is not divided into ranges that are shorter than this.
-const LISTING_NANOS_MIN: u64 = 1_000_000_000;
+const LISTING_NANOS_MIN: u64 = 500_000_000;
+/// Each round of a search lists this many times as far beyond its last result as the previous one.
+const GROWTH: u64 = 8;
 
 /// Runs a request whose subqueries have their results.
 pub(super) async fn query(
@@ -30,26 +34,36 @@ pub(super) async fn query(
     request: LeafRequest,
     options: LeafOptions,
 ) -> Result<LeafResponses, QueryError> {
-    // These traces would have too much weight in an estimate.
-    let reach = request.trace_reach().filter(|_| options.sample.is_none() && !tenant.has_several());
-    let listings = reach.map_or_else(Vec::new, |reach| listings(state, &reach));
-    if listings.is_empty() {
+    // These traces would have too much weight in an estimate, and a search of several tenants fetches its traces by id anyway.
+    let is_exempt =
+        options.sample.is_some() || tenant.has_several() && matches!(request, LeafRequest::Search(_));
+    let Some(reach) = request.trace_reach().filter(|_| !is_exempt && layouts(state, tenant).len() > 1) else {
         return state.leaf_client.query(tenant, request, options).await;
-    }
+    };
     let options = LeafOptions { timeout_ms: options.timeout_ms.or(Some(state.limits.timeout_ms)), ..options };
-    Box::pin(CrossingTraces::new(state, tenant, listings, options).query(request)).await
+    let traces = CrossingTraces::new(state, tenant, reach, options);
+    Box::pin(Evaluation { traces, request: Arc::new(request), replies: Vec::new(), reply_bytes: 0 }.run())
+        .await
 }
 
-/// Returns a request for each change of the layout that is near a time range, newest first.
-pub(crate) fn listings(state: &ReadState, time_unix_nano: &Range<u64>) -> Vec<OrphansRequest> {
-    changes(state).filter_map(|change| OrphansRequest::near(change, time_unix_nano)).collect()
-}
-
-/// Yields the time of each change of the layout in Unix nanoseconds, newest first.
-fn changes(state: &ReadState) -> impl Iterator<Item = u64> {
-    let start_of = |time| Some(state.leaf_client.layout_start_unix_nano(time)).filter(|start| *start > 0);
-    let newest = start_of(u64::MAX).filter(|_| state.leaf_client.supports(Feature::CrossingTraces));
-    successors(newest, move |change| start_of(change - 1))
+/// Returns the times of the layouts in which a view can have spans, in Unix nanoseconds and newest first.
+fn layouts(state: &ReadState, tenant: &TenantView) -> Vec<Range<u64>> {
+    let client = &state.leaf_client;
+    if !client.supports(Feature::CrossingTraces) {
+        return Vec::new();
+    }
+    // The spans that tail sampling has retained are the oldest.
+    let floors = tenant.tenants().map(|tenant| client.floor_unix_nano(&tenant.sampled(), Signal::Traces));
+    let floor = floors.min().unwrap_or(0);
+    let mut layouts = Vec::new();
+    let mut end = u64::MAX;
+    while end > floor {
+        let start =
+            Some(client.layout_start_unix_nano(end - 1)).filter(|start| (floor + 1..end).contains(start));
+        layouts.push(start.unwrap_or(0)..end);
+        end = start.unwrap_or(0);
+    }
+    layouts
 }
 
 /// Returns whether a trace that a search has found has spans on both sides of a change, however far apart.
@@ -58,15 +72,12 @@ pub(super) async fn has_crossing_trace(
     tenant: &TenantView,
     found: &mut QueryOutcome<SearchReply>,
 ) -> Result<bool, QueryError> {
-    for change in Vec::from_iter(changes(state)) {
-        for side in [0..change, change..u64::MAX] {
-            let others = found.value.traces.iter().filter(|trace| !side.contains(&trace.start_unix_nano));
-            let trace_ids = BTreeSet::from_iter(others.map(|trace| trace.trace_id));
-            let parts = traceql::by_id(state, tenant, trace_ids, side.clone()).await?;
-            if found.absorb(parts).values().flatten().any(|row| side.contains(&row.span.start_time_unix_nano))
-            {
-                return Ok(true);
-            }
+    for layout in layouts(state, tenant) {
+        let others = found.value.traces.iter().filter(|trace| !layout.contains(&trace.start_unix_nano));
+        let trace_ids = BTreeSet::from_iter(others.map(|trace| trace.trace_id));
+        let parts = traceql::by_id(state, tenant, trace_ids, layout.clone()).await?;
+        if found.absorb(parts).values().flatten().any(|row| layout.contains(&row.span.start_time_unix_nano)) {
+            return Ok(true);
         }
     }
     Ok(false)
@@ -74,36 +85,46 @@ pub(super) async fn has_crossing_trace(
 
 /// A part of the work of [`CrossingTraces`].
 enum Step {
-    List(OrphansRequest),
-    Fetch { change_unix_nano: u64, trace_ids: Vec<[u8; 16]> },
+    /// Lists the traces of one layout, which must then be looked up at the given times of the others.
+    List(CandidatesRequest, Vec<Range<u64>>),
+    LookUp(PresenceRequest),
 }
 
 impl Step {
     /// Returns `None` if the step cannot be divided.
     fn halves(&self) -> Option<[Step; 2]> {
         match self {
-            Step::List(request) => {
-                let Range { start, end } = request.time_unix_nano;
-                let middle = start.midpoint(end);
-                let list = |time_unix_nano| Step::List(OrphansRequest { time_unix_nano, ..*request });
-                (middle - start >= LISTING_NANOS_MIN).then(|| [start..middle, middle..end].map(list))
+            Step::List(request, elsewhere) => {
+                let Range { start, end } = request.starts_unix_nano;
+                let list = |starts_unix_nano| {
+                    Step::List(CandidatesRequest { starts_unix_nano, ..request.clone() }, elsewhere.clone())
+                };
+                // Few spans start before the queried range, however long that part is.
+                let first = request.time_unix_nano.start;
+                let middle = if start < first && first < end { first } else { start.midpoint(end) };
+                (end - start >= 2 * LISTING_NANOS_MIN).then(|| [start..middle, middle..end].map(list))
             }
-            Step::Fetch { change_unix_nano, trace_ids } => {
+            Step::LookUp(PresenceRequest { trace_ids, times_unix_nano }) => {
                 let (first, second) = trace_ids.split_at(trace_ids.len() / 2);
-                (!first.is_empty()).then(|| [first, second].map(|half| Step::fetch(*change_unix_nano, half)))
+                (!first.is_empty()).then(|| [first, second].map(|half| Step::look_up(half, times_unix_nano)))
             }
         }
     }
 
-    fn fetch(change_unix_nano: u64, trace_ids: &[[u8; 16]]) -> Self {
-        Step::Fetch { change_unix_nano, trace_ids: trace_ids.to_vec() }
+    fn look_up(trace_ids: &[[u8; 16]], times_unix_nano: &[Range<u64>]) -> Self {
+        Step::LookUp(PresenceRequest {
+            trace_ids: trace_ids.to_vec(),
+            times_unix_nano: times_unix_nano.to_vec(),
+        })
     }
 }
 
-/// Reads the crossing traces of some [`listings`], a bounded number at a time.
+/// Finds the crossing traces of a [`TraceReach`], a bounded number at a time. It also finds some that only have a span in
+/// progress at a change.
 pub(crate) struct CrossingTraces<'a> {
     state: &'a ReadState,
     tenant: &'a TenantView,
+    reach: TraceReach,
     /// If they have a timeout, all requests share it.
     options: LeafOptions,
     started: Instant,
@@ -116,75 +137,43 @@ impl<'a> CrossingTraces<'a> {
     pub(crate) fn new(
         state: &'a ReadState,
         tenant: &'a TenantView,
-        listings: Vec<OrphansRequest>,
+        reach: TraceReach,
         options: LeafOptions,
     ) -> Self {
-        let pending = listings.into_iter().map(Step::List).collect();
         let found = QueryOutcome { budget: state.leaf_client.budget(tenant), ..QueryOutcome::default() };
-        CrossingTraces { state, tenant, options, started: Instant::now(), pending, found }
+        CrossingTraces { state, tenant, reach, options, started: Instant::now(), pending: Vec::new(), found }
     }
 
-    /// Returns the replies of the storage nodes for the other traces, and the front's own for these.
-    async fn query(mut self, request: LeafRequest) -> Result<LeafResponses, QueryError> {
-        let state = self.state;
-        if let Some(newest) = self.search_later_traces(&request).await? {
-            return Ok(newest);
-        }
-        let shared = Arc::new(request.clone());
-        let mut replies = Vec::new();
-        let mut reply_bytes_total = 0;
-        while let Some(traces) = self.next_batch().await? {
-            let request = shared.clone();
-            let limits = state.limits.clone();
-            let evaluate = move || {
-                let tenant = Tenant::default();
-                let mut rows = RowSet::default();
-                rows.add(&tenant, Shard(0), Rows::Traces(traces.value.into_values().flatten().collect()));
-                let shards = Arc::new(BTreeSet::from([Shard(0)]));
-                let context =
-                    LeafContext { scan: &rows, tenant, shards, budget: &traces.budget, limits: &limits };
-                leaf(&context, &request).map(|reply| (reply_bytes(&reply), reply))
+    /// Makes [`Self::next_batch`] return the traces that are found through spans that start in a range.
+    pub(crate) fn seek(&mut self, starts_unix_nano: Range<u64>) {
+        let TraceReach { query, time_unix_nano: time, is_bounded } = &self.reach;
+        for layout in layouts(self.state, self.tenant) {
+            let starts =
+                starts_unix_nano.start.max(layout.start)..starts_unix_nano.end.min(layout.end).min(time.end);
+            // Within bounds, the earliest part of a trace is listed too, so the later ones need not be.
+            let elsewhere = if *is_bounded {
+                [0..0, layout.end.max(time.start)..time.end]
+            } else {
+                [ALL_TIME.start..layout.start, layout.end..ALL_TIME.end]
             };
-            let (bytes, reply) = merge(state, evaluate).await?;
-            self.found.budget.reserve(bytes)?;
-            reply_bytes_total += bytes;
-            replies.push(reply);
-        }
-        let others = self.tenant.without_traces(&self.found.value);
-        let mut outcome = state.leaf_client.query(&others, request, self.remaining()).await?;
-        outcome.budget.reserve(reply_bytes_total)?;
-        outcome.value.extend(replies);
-        outcome.absorb(self.found);
-        outcome.incomplete.sort();
-        outcome.incomplete.dedup();
-        Ok(outcome)
-    }
-
-    /// Returns the replies to a search that reaches its limit with traces after all listings.
-    async fn search_later_traces(&self, request: &LeafRequest) -> Result<Option<LeafResponses>, QueryError> {
-        let (LeafRequest::Search(search), [Step::List(newest), ..]) = (request, &self.pending[..]) else {
-            return Ok(None);
-        };
-        let end = newest.time_unix_nano.end;
-        if search.time_unix_nano.end <= end {
-            return Ok(None);
-        }
-        let outcome = self.state.leaf_client.query(self.tenant, request.clone(), self.remaining()).await?;
-        let later = outcome.value.iter().map(|reply| match reply {
-            LeafReply::Search(reply) => {
-                reply.traces.iter().filter(|trace| trace.start_unix_nano >= end).count()
+            let elsewhere = Vec::from_iter(elsewhere.into_iter().filter(|time| !time.is_empty()));
+            if !starts.is_empty() && !elsewhere.is_empty() {
+                let request = CandidatesRequest {
+                    query: query.clone(),
+                    time_unix_nano: time.clone(),
+                    starts_unix_nano: starts,
+                };
+                self.pending.push(Step::List(request, elsewhere));
             }
-            _ => 0,
-        });
-        Ok((later.sum::<usize>() >= search.limit).then_some(outcome))
+        }
     }
 
-    /// Returns some more traces with all their spans; `None` if none is left.
-    pub(crate) async fn next_batch(&mut self) -> Result<Option<QueryOutcome<Traces>>, QueryError> {
+    /// Returns the sorted ids of some more traces; `None` if none is left.
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<Vec<[u8; 16]>>, QueryError> {
         while let Some(step) = self.pending.pop() {
             let error = match self.run(&step).await {
-                Ok(traces) if traces.value.is_empty() => continue,
-                Ok(traces) => return Ok(Some(traces)),
+                Ok(trace_ids) if trace_ids.is_empty() => continue,
+                Ok(trace_ids) => return Ok(Some(trace_ids)),
                 Err(error) => error,
             };
             let is_too_large = error.kind == QueryErrorKind::Limit
@@ -194,40 +183,22 @@ impl<'a> CrossingTraces<'a> {
         Ok(None)
     }
 
-    async fn run(&mut self, step: &Step) -> Result<QueryOutcome<Traces>, QueryError> {
-        match *step {
-            Step::List(ref request) => {
-                let listed = self.send(request.clone()).await?;
-                let trace_ids = Vec::from_iter(listed.value.into_iter().flatten());
-                let chunks = trace_ids.chunks(LOOKUP_TRACES_MAX);
-                self.pending.extend(chunks.map(|chunk| Step::fetch(request.change_unix_nano, chunk)));
-                Ok(QueryOutcome::default())
+    async fn run(&mut self, step: &Step) -> Result<Vec<[u8; 16]>, QueryError> {
+        match step {
+            Step::List(request, elsewhere) => {
+                let trace_ids = self.send(request.clone()).await?.value.concat();
+                self.pending
+                    .extend(trace_ids.chunks(TRACES_MAX).map(|chunk| Step::look_up(chunk, elsewhere)));
+                Ok(Vec::new())
             }
-            Step::Fetch { change_unix_nano, ref trace_ids } => {
-                let unknown =
-                    trace_ids.iter().filter(|id| !self.found.value.contains(*id)).copied().collect();
-                // Most parents are simply never sent, and the filters of the earlier segments rule their traces out.
-                let earlier = self.fetch(unknown, 0..change_unix_nano).await?.value.into_keys().collect();
-                let mut traces = self.fetch(earlier, 0..u64::MAX).await?;
-                let is_later = |row: &SpanRow| row.span.start_time_unix_nano >= change_unix_nano;
-                traces.value.retain(|_, spans| spans.iter().any(is_later));
-                self.found.budget.reserve(traces.value.len() * ID_BYTES)?;
-                self.found.value.extend(traces.value.keys());
-                Ok(traces)
+            Step::LookUp(request) => {
+                let mut trace_ids = self.send(request.clone()).await?.value.concat();
+                self.found.budget.reserve(trace_ids.len() * TRACE_BYTES)?;
+                trace_ids.retain(|id| self.found.value.insert(*id));
+                trace_ids.sort_unstable();
+                Ok(trace_ids)
             }
         }
-    }
-
-    async fn fetch(
-        &mut self,
-        trace_ids: BTreeSet<[u8; 16]>,
-        time_unix_nano: Range<u64>,
-    ) -> Result<QueryOutcome<Traces>, QueryError> {
-        if trace_ids.is_empty() {
-            return Ok(QueryOutcome::default());
-        }
-        let found = self.send(TracesRequest { trace_ids, time_unix_nano }).await?;
-        merge(self.state, move || found.try_map(by_id::merge)).await
     }
 
     /// Runs a request, and moves its warnings and statistics to [`Self::found`].
@@ -247,7 +218,131 @@ impl<'a> CrossingTraces<'a> {
     }
 }
 
-/// Estimates the memory of a reply as if it had been transported.
-fn reply_bytes(reply: &LeafReply) -> usize {
-    reply.decoded_bytes(reply.encode().map_or(0, |bytes| bytes.len()))
+/// A request, and the front's replies for its crossing traces.
+struct Evaluation<'a> {
+    traces: CrossingTraces<'a>,
+    request: Arc<LeafRequest>,
+    replies: Vec<LeafReply>,
+    reply_bytes: usize,
+}
+
+impl Evaluation<'_> {
+    /// Returns the replies of the storage nodes for the other traces, and the front's own for these.
+    async fn run(mut self) -> Result<LeafResponses, QueryError> {
+        let mut outcome = if let LeafRequest::Search(search) = &*self.request {
+            let limit = search.limit;
+            self.search(limit).await?
+        } else {
+            self.evaluate(ALL_TIME).await?;
+            self.query_others().await?
+        };
+        outcome.budget.reserve(self.reply_bytes)?;
+        outcome.value.extend(self.replies);
+        outcome.absorb(self.traces.found);
+        outcome.incomplete.sort();
+        outcome.incomplete.dedup();
+        Ok(outcome)
+    }
+
+    /// Evaluates only the traces that rank as high as a result. If any of them crosses, the results can change.
+    async fn search(&mut self, limit: usize) -> Result<LeafResponses, QueryError> {
+        let mut evaluated_from = ALL_TIME.end;
+        let mut margin_nanos = LISTING_NANOS_MIN;
+        loop {
+            let outcome = self.query_others().await?;
+            let cutoff = last_result_unix_nano(outcome.value.iter().chain(&self.replies), limit);
+            let start = cutoff.saturating_sub(margin_nanos);
+            if cutoff >= evaluated_from || !self.evaluate(start..evaluated_from).await? {
+                return Ok(outcome);
+            }
+            evaluated_from = start;
+            margin_nanos = margin_nanos.saturating_mul(GROWTH);
+        }
+    }
+
+    async fn query_others(&self) -> Result<LeafResponses, QueryError> {
+        let CrossingTraces { state, tenant, found, .. } = &self.traces;
+        let others = tenant.without_traces(&found.value);
+        state.leaf_client.query(&others, (*self.request).clone(), self.traces.remaining()).await
+    }
+
+    /// Replies for the crossing traces that are found through spans that start in a range. Returns whether any is new.
+    async fn evaluate(&mut self, starts_unix_nano: Range<u64>) -> Result<bool, QueryError> {
+        let mut has_new = false;
+        self.traces.seek(starts_unix_nano);
+        while let Some(trace_ids) = self.traces.next_batch().await? {
+            has_new = true;
+            let mut batches = Vec::from_iter(trace_ids.chunks(LOOKUP_TRACES_MAX));
+            while let Some(batch) = batches.pop() {
+                match self.reply_for(batch).await {
+                    Err(error) if error.kind == QueryErrorKind::Limit && batch.len() > 1 => {
+                        batches.extend(batch.chunks(batch.len().div_ceil(2)));
+                    }
+                    result => result?,
+                }
+            }
+        }
+        Ok(has_new)
+    }
+
+    async fn reply_for(&mut self, trace_ids: &[[u8; 16]]) -> Result<(), QueryError> {
+        let state = self.traces.state;
+        let reach = &self.traces.reach;
+        let time_unix_nano = if reach.is_bounded { reach.time_unix_nano.clone() } else { ALL_TIME };
+        let lookup = TracesRequest { trace_ids: trace_ids.iter().copied().collect(), time_unix_nano };
+        let QueryOutcome { value: fetched, budget, .. } = self.traces.send(lookup).await?;
+        let request = self.request.clone();
+        let limits = state.limits.clone();
+        let has_several = self.traces.tenant.has_several();
+        let evaluate = move || reply_as_leaf(fetched, has_several, &request, &limits, &budget);
+        let (replies, bytes) = merge(state, evaluate).await?;
+        self.traces.found.budget.reserve(bytes)?;
+        self.reply_bytes += bytes;
+        self.replies.extend(replies);
+        Ok(())
+    }
+}
+
+/// Returns the time by which the last result of a search ranks; 0 if it has fewer than `limit`.
+fn last_result_unix_nano<'r>(replies: impl Iterator<Item = &'r LeafReply>, limit: usize) -> u64 {
+    let mut latest = BTreeMap::new();
+    for reply in replies {
+        let LeafReply::Search(reply) = reply else { continue };
+        for trace in &reply.traces {
+            let time = latest.entry(trace.trace_id).or_insert(0);
+            *time = trace.latest_unix_nano.max(*time);
+        }
+    }
+    let mut times = Vec::from_iter(latest.into_values());
+    times.sort_unstable();
+    times.into_iter().nth_back(limit.saturating_sub(1)).unwrap_or(0)
+}
+
+/// Runs a request on fetched traces, for each tenant apart as storage nodes do. Also estimates the memory of the replies as if
+/// they had been transported. Blocking.
+fn reply_as_leaf(
+    fetched: Vec<TracesReply>,
+    has_several_tenants: bool,
+    request: &LeafRequest,
+    limits: &Limits,
+    budget: &ScanBudget,
+) -> Result<(Vec<LeafReply>, usize), QueryError> {
+    let mut by_tenant = BTreeMap::<Option<String>, Vec<TracesReply>>::new();
+    for reply in fetched {
+        // In the rows of a single tenant, a sender has chosen the label.
+        by_tenant.entry(has_several_tenants.then(|| reply.tenant().to_owned())).or_default().push(reply);
+    }
+    let mut replies = Vec::new();
+    let mut bytes = 0;
+    for of_tenant in by_tenant.into_values() {
+        let traces = by_id::merge(of_tenant)?;
+        let tenant = Tenant::default();
+        let mut rows = RowSet::default();
+        rows.add(&tenant, Shard(0), Rows::Traces(traces.into_values().flatten().collect()));
+        let shards = Arc::new(BTreeSet::from([Shard(0)]));
+        let reply = leaf(&LeafContext { scan: &rows, tenant, shards, budget, limits }, request)?;
+        bytes += reply.decoded_bytes(reply.encode().map_or(0, |encoded| encoded.len()));
+        replies.push(reply);
+    }
+    Ok((replies, bytes))
 }

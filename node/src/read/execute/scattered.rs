@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use oteld_query::crossing::TRACE_NANOS_MAX;
 use oteld_query::traceql::ast::Spanset;
 use oteld_query::traceql::scattered::search_traces;
 use oteld_query::traceql::{SearchReply, SearchRequest, TraceSummary, TracesRequest, search};
@@ -15,11 +14,9 @@ use super::{merge, run, semi_join};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
-/// How long before a search's range the span of a rare filter is sought.
-const MARGIN_NANOS: u64 = TRACE_NANOS_MAX;
 /// The number of traces that are fetched at once.
 const BATCH_TRACES: usize = 100;
-/// A span filter that selects fewer traces than this decides the candidates alone.
+/// A span filter that selects fewer traces than this from the start of the range on can decide the candidates alone.
 const SELECTIVE_TRACES_MAX: usize = 500;
 /// The maximum number of span filters that are tested for that.
 const REQUIRED_FILTERS_MAX: usize = 4;
@@ -78,7 +75,7 @@ impl Search<'_> {
             if candidates.len() < count || candidates.last().is_none_or(|last| self.ranks_before(last)) {
                 return Ok(());
             }
-            if count == request.limit && self.examine_selective().await? {
+            if count == request.limit && self.examine_selective(count_max).await? {
                 return Ok(());
             }
             if count == count_max {
@@ -101,18 +98,24 @@ impl Search<'_> {
     }
 
     /// Examines all traces that have the span of a rare required filter. Returns false if the query has no such filter.
-    async fn examine_selective(&mut self) -> Result<bool, QueryError> {
+    async fn examine_selective(&mut self, earlier_max: usize) -> Result<bool, QueryError> {
         let count = SELECTIVE_TRACES_MAX.min(self.state.limits.entries_max);
+        let start = self.request.time_unix_nano.start;
         for required in self.request.query.required_spans().into_iter().take(REQUIRED_FILTERS_MAX) {
-            // Only one span of a match must be in the range.
-            let candidates =
-                self.candidates(required, with_margin(&self.request.time_unix_nano), count).await?;
-            if candidates.len() < count {
-                for batch in candidates.chunks(BATCH_TRACES) {
-                    self.examine(batch).await?;
-                }
-                return Ok(true);
+            // Only one span of a match must be in the range. The times before it have far more spans, so they are read last.
+            let mut candidates = self.candidates(required.clone(), start..u64::MAX, count).await?;
+            if candidates.len() >= count {
+                continue;
             }
+            match self.candidates(required, 0..start, earlier_max).await {
+                Ok(earlier) if earlier.len() < earlier_max => candidates.extend(earlier),
+                Err(error) if error.kind != QueryErrorKind::Limit => return Err(error),
+                _ => continue,
+            }
+            for batch in candidates.chunks(BATCH_TRACES) {
+                self.examine(batch).await?;
+            }
+            return Ok(true);
         }
         Ok(false)
     }
@@ -172,9 +175,4 @@ impl Search<'_> {
         };
         merge(self.state, move || fetched.try_map(evaluate)).await
     }
-}
-
-/// A trace can go on after any pause.
-fn with_margin(time_unix_nano: &Range<u64>) -> Range<u64> {
-    time_unix_nano.start.saturating_sub(MARGIN_NANOS)..u64::MAX
 }

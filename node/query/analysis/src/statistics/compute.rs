@@ -22,7 +22,7 @@ use super::super::trace::{Operations, Trace, TraceSelection, scan_traces};
 use super::backlog::Backlog;
 use super::calls::{Call, Connection, EXTERNAL_CLIENT, NumberedEdge, awaited, incoming, outgoing};
 use super::distribution::ExampleSpan;
-use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS};
+use super::{Aggregates, DELAY_NANOS, Distribution, Key, Measure, Minute, SKEW_NANOS, influencing};
 
 /// A request for the aggregates of some minutes of traces or logs, except for the calls along [links](super::links).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ impl ComputeRequest {
     /// Returns the times of the spans whose parents and children the request needs; `None` if it reads no spans.
     pub fn trace_reach(&self) -> Option<Range<u64>> {
         let time = self.minutes.first()?.start_unix_nano()..self.minutes.last()?.end_unix_nano();
-        (self.signal == Signal::Traces).then(|| with_parents(&time))
+        (self.signal == Signal::Traces).then(|| influencing(&time))
     }
 
     /// Returns the time ranges to scan. Each is within a window, and covers the requested minutes in that window.

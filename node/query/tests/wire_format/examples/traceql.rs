@@ -1,9 +1,9 @@
 //! Examples of the requests of TraceQL and of semi-joins.
 
 use oteld_columnar::model::Signal;
-use oteld_query::crossing::OrphansRequest;
 use oteld_query::semi_join::TraceIdsRequest;
 use oteld_query::traceql::ast::{AttributeScope, Field, Spanset};
+use oteld_query::traceql::crossing::{CandidatesRequest, PresenceRequest};
 use oteld_query::traceql::metrics::Intervals;
 use oteld_query::traceql::{
     self, MetricsExecution, MetricsRound, NamesOf, NamesRequest, SearchRequest, ShardSample, TracesRequest,
@@ -46,8 +46,12 @@ pub(super) fn lookups() -> Vec<Example> {
         ("traceql-semi-join", search(semi_join)),
         ("traceql-traces", traces.into()),
         (
-            "traceql-orphans",
-            OrphansRequest { change_unix_nano: TIME.start + MINUTE, time_unix_nano: TIME }.into(),
+            "traceql-candidates",
+            CandidatesRequest { query: errors(), time_unix_nano: TIME, starts_unix_nano: TIME }.into(),
+        ),
+        (
+            "traceql-presence",
+            PresenceRequest { trace_ids: vec![FAILED_TRACE], times_unix_nano: vec![TIME, 0..MINUTE] }.into(),
         ),
         ("traceql-names", names(NamesOf::Services)),
         ("traceql-operations", names(NamesOf::Operations { service: "cart".into() })),
