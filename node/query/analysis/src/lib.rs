@@ -17,6 +17,7 @@ pub mod errors;
 pub mod breakdown;
 mod vector;
 mod vector_index;
+mod whole_traces;
 pub mod similar;
 pub mod operations;
 pub mod diagnosis;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use oteld_columnar::model::SpanRow;
 use oteld_columnar::scan::ScanBudget;
@@ -11,8 +11,9 @@ use oteld_query_foundation::{LeafContext, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::VectorCache;
-use super::trace::{BARE_SPANS, Operations, Trace, TraceOverview, TraceSelection, scan_traces, with_margin};
+use super::trace::{Operations, Trace, TraceOverview};
 use super::vector::TraceVector;
+use super::whole_traces::{fetch_traces, scan_whole_traces};
 
 /// Similarities are rounded to multiples of the inverse of this, so that they order totally.
 const RESOLUTION: f64 = 1e6;
@@ -107,17 +108,9 @@ pub fn leaf(
         })?;
         if searched.is_none() {
             context.budget.profile().describe(|| "compute trace vectors, which exceed the cache".to_owned());
-            scan_traces(
-                context,
-                with_margin(time),
-                TraceSelection::All,
-                &mut Operations::new(context.budget),
-                &mut |trace| {
-                    ranking
-                        .offer(&trace.id, trace.start(), |query| query.similarity(&TraceVector::of(trace)));
-                    Ok(())
-                },
-            )?;
+            scan_whole_traces(context, time, None, &mut |trace| {
+                ranking.offer(&trace.id, trace.start(), |query| query.similarity(&TraceVector::of(trace)));
+            })?;
         }
         let candidates = ranking.best.into_sorted_vec();
         found.merge(look_up(context, request, &candidates)?);
@@ -129,38 +122,23 @@ pub fn leaf(
     }
 }
 
-/// Reads the candidates that still exist, and judges them by all their spans. Their vectors may lack those that are far outside
-/// the range.
+/// Reads the candidates that still exist, and judges them again, because some of their spans may have expired.
 fn look_up(
     context: &LeafContext<'_>,
     request: &SimilarRequest,
     candidates: &[Candidate],
 ) -> Result<SimilarTraces, QueryError> {
-    let budget = context.budget;
     let mut found = Vec::new();
-    let mut result = Ok(());
-    if !candidates.is_empty() {
-        let scope = context.scope(&(0..u64::MAX));
-        let ids = candidates.iter().map(|(_, id)| *id).collect();
-        context.scan.traces_by_id(&scope, budget, &ids, &BARE_SPANS, &mut |rows| {
-            // The temporary budget releases the memory of each trace.
-            let temporary = budget.unspent();
-            let mut operations = Operations::new(&temporary);
-            result = Trace::of_rows(&rows, &mut operations, &temporary).and_then(|trace| {
-                let similarity = request.vector.similarity(&TraceVector::of(&trace));
-                if similarity < request.threshold || !request.time_unix_nano.contains(&trace.start()) {
-                    return Ok(());
-                }
-                let overview = trace.overview(&operations);
-                budget.reserve(
-                    2 * size_of::<TraceOverview>() + overview.root.service.len() + overview.root.name.len(),
-                )?;
-                found.push(((similarity * RESOLUTION) as i64 as f64 / RESOLUTION, overview));
-                Ok(())
-            });
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
-    }
-    result?;
+    fetch_traces(context, candidates.iter().map(|(_, id)| *id).collect(), &mut |trace, operations| {
+        let similarity = request.vector.similarity(&TraceVector::of(trace));
+        if similarity < request.threshold || !request.time_unix_nano.contains(&trace.start()) {
+            return Ok(());
+        }
+        let overview = trace.overview(operations);
+        let name_bytes = overview.root.service.len() + overview.root.name.len();
+        context.budget.reserve(2 * size_of::<TraceOverview>() + name_bytes)?;
+        found.push(((similarity * RESOLUTION) as i64 as f64 / RESOLUTION, overview));
+        Ok(())
+    })?;
     Ok(SimilarTraces(found))
 }

@@ -206,6 +206,72 @@ fn similarity_covers_the_spans_far_outside_the_range() {
 }
 
 #[tokio::test]
+async fn candidates_are_chosen_by_their_whole_traces() {
+    for seed in 0..4 {
+        let random = Random::from_seed(seed);
+        let generate = |id| {
+            let mut rows = random_trace(&random, id);
+            for SpanRow { span, .. } in &mut rows[1..] {
+                let shift = pick(&random, &[0, 0, 2, 9]) * (HOUR.end - HOUR.start);
+                span.start_time_unix_nano += shift;
+                span.end_time_unix_nano += shift;
+            }
+            rows.sort_by_key(|row| (row.span.start_time_unix_nano, row.span.span_id));
+            rows
+        };
+        let traces = Vec::from_iter((1..300).map(generate));
+        let stored = TestStore::empty().await;
+        let cache = VectorCache::default();
+        // The first spans arrive in the first round, and each other span in any.
+        let round_of = |row: &SpanRow| (row.span.trace_id[15] / 2 + row.span.span_id[7]) % 3;
+        let mut arrived = vec![Vec::new(); traces.len()];
+        for round in 0..3 {
+            let mut new = Vec::new();
+            for (rows, arrived) in traces.iter().zip(&mut arrived) {
+                let rounds = rows
+                    .iter()
+                    .enumerate()
+                    .map(|(index, row)| (row, if index == 0 { 0 } else { round_of(row) }));
+                *arrived =
+                    Vec::from_iter(rounds.clone().filter(|(_, of)| *of <= round).map(|(row, _)| row.clone()));
+                new.extend(rounds.filter(|(_, of)| *of == round).map(|(row, _)| row.clone()));
+            }
+            // In the last round, only the spans outside the range arrive.
+            if round == 2 {
+                let is_near = |row: &SpanRow| HOUR.contains(&row.span.start_time_unix_nano);
+                new.retain(|row| !is_near(row));
+                for rows in &mut arrived {
+                    let first = rows[0].span.span_id;
+                    rows.retain(|row| row.span.span_id == first || !is_near(row) || round_of(row) < 2);
+                }
+            }
+            stored.append(RequestId(round.into()), [(Shard(0), Rows::Traces(new))]).await;
+            if random.in_range(0..2) == 0 {
+                stored.store.flush().await.unwrap();
+            }
+
+            let request = similar_to(&pick(&random, &traces), -1.0, 7);
+            let others = arrived.iter().filter(|rows| rows[0].span.trace_id != request.trace_id);
+            let mut expected = Vec::from_iter(others.map(|rows| {
+                let (vector, overview) = embed(rows, &ScanBudget::unlimited()).unwrap();
+                (-((request.vector.similarity(&vector) * 1e6) as i64), overview.trace_id)
+            }));
+            expected.sort_unstable();
+            let expected = Vec::from_iter(expected[..7].iter().map(|(_, id)| *id));
+            let ids = |found: SimilarTraces| Vec::from_iter(found.0.iter().map(|(_, trace)| trace.trace_id));
+            let found = find_similar(&stored.store.pin(), &cache, &ScanBudget::unlimited(), &request);
+            assert_eq!(ids(found), expected, "seed {seed}, round {round}");
+
+            let rows = in_memory(arrived.iter().cloned().map(Rows::Traces));
+            let small =
+                ScanBudget::with_memory(u64::MAX, u64::MAX, Arc::new(QueryMemory::new("test", 450_000)));
+            let found = find_similar(&rows, &VectorCache::default(), &small, &request);
+            assert_eq!(ids(found), expected, "seed {seed}, round {round}, without room for an index");
+        }
+    }
+}
+
+#[tokio::test]
 async fn cached_vector_keeps_its_later_spans_when_earlier_ones_arrive() {
     let spans = [(0, "web GET", 0, 5), (1, "db query", 1, 3), (1, "mail send", 600_000, 500)];
     let rows = trace(2, &spans);

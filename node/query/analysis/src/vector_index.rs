@@ -8,24 +8,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use foldhash::HashSet;
 use indexmap::IndexMap;
 use oteld_columnar::model::{Shard, Signal, Tenant};
-use oteld_columnar::scan::{Deduplication, Flow, Predicate, ScanCheckpoint, ScanRequest};
+use oteld_columnar::scan::{Deduplication, Flow, Predicate, Projection, ScanCheckpoint, ScanRequest};
 use oteld_query_foundation::{LeafContext, QueryError};
+use oteld_traceql::TRACE_BYTES;
 
-use super::trace::{BARE_SPANS, Operations, TraceSelection, scan_traces, with_margin};
+use super::trace::{BARE_SPANS, Trace, with_margin};
 use super::vector::TraceVector;
+use super::whole_traces::{fetch_traces, scan_whole_traces};
 
 /// The indexes of a store use at most this fraction of its query memory, in addition to that memory.
 const MEMORY_DIVISOR: usize = 4;
 const INDEXES_MAX: usize = 256;
 /// Memory per indexed trace in bytes, including its hash table slot.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 48;
+/// An index is built again if more spans than this have arrived for each of its traces, and more than the minimum. That is
+/// cheaper than to look for its traces among them.
+const NEW_SPANS_PER_ENTRY_MAX: usize = 64;
+const NEW_SPANS_MIN: usize = 1 << 20;
 
 /// The vector of one trace.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub start_unix_nano: u64,
-    /// The start of the last span.
-    last_unix_nano: u64,
     spans: usize,
     pub vector: TraceVector,
 }
@@ -34,7 +38,10 @@ pub(super) struct Entry {
 #[derive(Debug, Default)]
 pub(super) struct VectorIndex {
     pub entries: IndexMap<[u8; 16], Entry, foldhash::fast::RandomState>,
+    /// The sources whose traces all have entries.
     checkpoint: ScanCheckpoint,
+    /// The sources of any time whose spans the entries include.
+    included: ScanCheckpoint,
     /// The digest of the tenant's tombstones when the index was started.
     deleted: u64,
 }
@@ -111,7 +118,8 @@ impl VectorCache {
 }
 
 impl VectorIndex {
-    /// Adds the changes since the last update. Returns false, and changes nothing, if that would exceed `traces_max`.
+    /// Adds the changes since the last update. Returns false, and changes nothing, if that would exceed `traces_max`, or
+    /// cost more than a new index.
     fn update(
         &mut self,
         context: &LeafContext<'_>,
@@ -119,6 +127,9 @@ impl VectorIndex {
         traces_max: usize,
     ) -> Result<bool, QueryError> {
         let budget = context.budget;
+        let Some(GrownTraces { trace_ids: mut grown, included }) = self.grown_traces(context)? else {
+            return Ok(false);
+        };
         let scope = context.scope(&with_margin(time));
         let request = ScanRequest {
             projection: BARE_SPANS,
@@ -126,7 +137,7 @@ impl VectorIndex {
             ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
         };
 
-        // First pass: find the traces with new spans, and a time range that includes their known spans.
+        // First pass: find the traces with new spans near the range, and the times of those spans.
         let mut changed = HashSet::default();
         let mut memory = budget.reservation();
         let mut first = u64::MAX;
@@ -135,14 +146,7 @@ impl VectorIndex {
         let checkpoint = context.scan.scan_since(&self.checkpoint, &request, budget, &mut |batch| {
             let mut ids = batch.trace_ids()?;
             ids.dedup();
-            for id in ids.into_iter().filter(|id| changed.insert(*id)) {
-                match self.entries.get(&id) {
-                    Some(known) => {
-                        (first, last) = (first.min(known.start_unix_nano), last.max(known.last_unix_nano))
-                    }
-                    None => added += 1,
-                }
-            }
+            added += ids.iter().filter(|id| changed.insert(**id) && !self.entries.contains_key(*id)).count();
             batch.times()?.iter().for_each(|time| (first, last) = (first.min(*time), last.max(*time)));
             memory.resize(changed.capacity() * 2 * size_of::<[u8; 16]>())?;
             Ok(if self.entries.len() + added > traces_max { Flow::Stop } else { Flow::Continue })
@@ -159,28 +163,60 @@ impl VectorIndex {
             if len > self.entries.capacity() {
                 self.entries.reserve_exact((len + len / 8).min(traces_max) - self.entries.len());
             }
-            let time = with_margin(&(first..last));
-            let operations = &mut Operations::new(budget);
-            scan_traces(context, time, TraceSelection::Ids(&changed), operations, &mut |trace| {
-                // An older snapshot, or a shorter time range, can have fewer spans of a trace.
-                let spans = trace.spans.len();
-                if changed.contains(&trace.id)
-                    && self.entries.get(&trace.id).is_none_or(|known| known.spans <= spans)
-                {
-                    let entry = Entry {
-                        start_unix_nano: trace.start(),
-                        last_unix_nano: trace.spans[spans - 1].start,
-                        spans,
-                        vector: TraceVector::of(trace),
-                    };
-                    self.entries.insert(trace.id, entry);
-                }
-                Ok(())
-            })?;
+            scan_whole_traces(context, &(first..last), Some(&changed), &mut |trace| self.insert(trace))?;
         }
+        grown.retain(|id| !changed.contains(id));
+        fetch_traces(context, grown.into_iter().collect(), &mut |trace, _| {
+            self.insert(trace);
+            Ok(())
+        })?;
 
-        // Advance the checkpoint last, so that a failed update is repeated.
+        // Advance the checkpoints last, so that a failed update is repeated.
         self.checkpoint = checkpoint;
+        self.included = included;
         Ok(true)
     }
+
+    /// Finds the entries that have new spans at any time. Returns `None` if there are too many new spans.
+    fn grown_traces(&self, context: &LeafContext<'_>) -> Result<Option<GrownTraces>, QueryError> {
+        // No span arrives below the floor, and every scan would deliver the sampled ones again.
+        let scope = context.scope(&(context.scan.retention_floor(Signal::Traces, &context.tenant)..u64::MAX));
+        // An empty index needs only the checkpoint, because a new entry includes all spans that exist.
+        let predicate =
+            if self.entries.is_empty() { Predicate::TraceIds(BTreeSet::new()) } else { Predicate::True };
+        let request = ScanRequest {
+            projection: Projection::KEYS,
+            deduplication: Deduplication::Off,
+            ..ScanRequest::new(Signal::Traces, &scope, &predicate)
+        };
+        let spans_max = NEW_SPANS_MIN.max(self.entries.len() * NEW_SPANS_PER_ENTRY_MAX);
+        let mut spans = 0;
+        let mut trace_ids = HashSet::default();
+        let mut memory = context.budget.reservation();
+        let included = context.scan.scan_since(&self.included, &request, context.budget, &mut |batch| {
+            if !self.entries.is_empty() {
+                spans += batch.len();
+                trace_ids.extend(batch.trace_ids()?.into_iter().filter(|id| self.entries.contains_key(id)));
+                memory.resize(trace_ids.len() * TRACE_BYTES)?;
+            }
+            Ok(if spans > spans_max { Flow::Stop } else { Flow::Continue })
+        })?;
+        memory.keep();
+        Ok((spans <= spans_max).then_some(GrownTraces { trace_ids, included }))
+    }
+
+    fn insert(&mut self, trace: &Trace) {
+        // An older snapshot can have fewer spans of a trace.
+        let spans = trace.spans.len();
+        if self.entries.get(&trace.id).is_none_or(|known| known.spans <= spans) {
+            let entry = Entry { start_unix_nano: trace.start(), spans, vector: TraceVector::of(trace) };
+            self.entries.insert(trace.id, entry);
+        }
+    }
+}
+
+/// The entries that must be computed again, and the next value of [`VectorIndex::included`].
+struct GrownTraces {
+    trace_ids: HashSet<[u8; 16]>,
+    included: ScanCheckpoint,
 }

@@ -13,6 +13,7 @@ use oteld_columnar::scan::{
 use oteld_query_foundation::vectorized::BatchError;
 use oteld_query_foundation::{LeafContext, QueryError, vectorized};
 
+use super::ast::Spanset;
 use super::filter::Filter;
 use super::trace_range::TraceRange;
 
@@ -22,6 +23,30 @@ pub const LOOKUP_TRACES_MAX: usize = 4096;
 const SURVEY_TRACES_MAX: usize = 1 << 17;
 /// Memory per trace id in a set, in bytes.
 pub const TRACE_BYTES: usize = 48;
+
+/// Returns the traces of which a scan of a time range may deliver only a part, or several parts. If `among` is given, it
+/// considers no others. The result stays charged until the query ends.
+pub fn continued_traces(
+    context: &LeafContext<'_>,
+    time_unix_nano: &Range<u64>,
+    among: Option<&HashSet<[u8; 16]>>,
+) -> Result<HashSet<[u8; 16]>, QueryError> {
+    let filter = Filter::new(&Spanset::all())?;
+    let range = TraceRange { queried: time_unix_nano.clone(), with_margin: time_unix_nano.clone() };
+    let mut distant = DistantSpans::new(context, range, &filter);
+    if distant.find_times()? {
+        match among {
+            Some(trace_ids) => {
+                let mut memory = context.budget.reservation();
+                memory.add(2 * trace_ids.len() * TRACE_BYTES)?;
+                distant.find(&mut trace_ids.iter().copied().collect())?;
+            }
+            None => distant.survey()?,
+        }
+    }
+    distant.memory.keep();
+    Ok(distant.traces)
+}
 
 /// What a query knows about the spans beyond its margin.
 enum Knowledge {
@@ -70,18 +95,7 @@ impl<'a> DistantSpans<'a> {
     /// Looks up some candidates, unless that has been done.
     pub(super) fn look_up(&mut self, trace_ids: &[[u8; 16]]) -> Result<(), QueryError> {
         if matches!(self.knowledge, Knowledge::Nothing) {
-            for time in self.range.beyond_margin() {
-                if !time.is_empty() && self.exist(&time)? {
-                    self.times.push(time);
-                }
-            }
-            let floor = self.context.scan.retention_floor(Signal::Traces, &self.context.tenant);
-            let Range { start, end } = self.range.with_margin;
-            if start < floor && floor < end && self.exist(&(start..floor))? {
-                self.floor_unix_nano = Some(floor);
-            }
-            let is_whole = self.times.is_empty() && self.floor_unix_nano.is_none();
-            self.knowledge = if is_whole { Knowledge::Complete } else { Knowledge::Batches(0) };
+            self.knowledge = if self.find_times()? { Knowledge::Batches(0) } else { Knowledge::Complete };
         }
         let Knowledge::Batches(earlier) = self.knowledge else { return Ok(()) };
         if earlier >= LOOKUP_TRACES_MAX {
@@ -90,6 +104,21 @@ impl<'a> DistantSpans<'a> {
         }
         self.knowledge = Knowledge::Batches(earlier + trace_ids.len());
         self.find(&mut trace_ids.to_vec())
+    }
+
+    /// Finds the times at which traces can continue. Returns whether there are any.
+    fn find_times(&mut self) -> Result<bool, QueryError> {
+        for time in self.range.beyond_margin() {
+            if !time.is_empty() && self.exist(&time)? {
+                self.times.push(time);
+            }
+        }
+        let floor = self.context.scan.retention_floor(Signal::Traces, &self.context.tenant);
+        let Range { start, end } = self.range.with_margin;
+        if start < floor && floor < end && self.exist(&(start..floor))? {
+            self.floor_unix_nano = Some(floor);
+        }
+        Ok(!self.times.is_empty() || self.floor_unix_nano.is_some())
     }
 
     /// Returns whether there may be any spans in a time range. Reads no segment.

@@ -53,7 +53,7 @@ mod tests;
 pub use by_id::{TracesReply, TracesRequest};
 pub use compare::{CompareReply, CompareRequest};
 pub use confidence::Bounds;
-pub use distant_spans::{LOOKUP_TRACES_MAX, TRACE_BYTES};
+pub use distant_spans::{LOOKUP_TRACES_MAX, TRACE_BYTES, continued_traces};
 pub use execution::{MetricsExecution, MetricsResult, MetricsRound};
 pub use metrics::{MetricsReply, MetricsRequest};
 pub use names::{Name, NamesOf, NamesReply, NamesRequest, ValueKind};
