@@ -107,3 +107,63 @@ fn reads_only_rows(request: &LeafRequest) -> bool {
     );
     request.merges_across_tenants() || is_statistics || matches!(request, Export(_) | FirstNames(_))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use oteld_columnar::model::identity::stream_id;
+    use oteld_columnar::model::{RequestId, Resource, Rows, Scope, Shard, Span, SpanRow, Stream, Tenant};
+    use oteld_columnar::scan::ScanBudget;
+    use oteld_query_testing::{START, TestStore};
+    use oteld_traceql::{TracesRequest, by_id};
+
+    use super::*;
+    use crate::Request;
+
+    /// Returns the span of a team, which is also its name. All teams use the same ids.
+    fn span_of(team: &str) -> SpanRow {
+        let resource =
+            Arc::new(Resource { attributes: [("team", team)].into_iter().collect(), ..Resource::default() });
+        let scope = Arc::<Scope>::default();
+        let stream =
+            Arc::new(Stream { id: stream_id(&Tenant::default(), &resource, &scope), resource, scope });
+        let span = Span {
+            trace_id: [1; 16],
+            span_id: [2; 8],
+            name: team.into(),
+            start_time_unix_nano: START,
+            end_time_unix_nano: START + 1,
+            ..Span::default()
+        };
+        SpanRow { stream, span }
+    }
+
+    #[tokio::test]
+    async fn version_of_a_span_is_shown_only_with_its_own_resource() {
+        let store = TestStore::empty().await;
+        let lookup = TracesRequest { trace_ids: [[1; 16]].into(), time_unix_nano: 0..u64::MAX }.into();
+        let names = |restriction: Restriction| {
+            let replies = store.on_leaves(&ScanBudget::unlimited(), |context| {
+                restriction.execute(&LeafCaches::default(), context, &lookup).unwrap()
+            });
+            let traces = by_id::merge(TracesRequest::replies(replies).unwrap()).unwrap();
+            Vec::from_iter(traces.into_values().flatten().map(|row| row.span.name.to_string()))
+        };
+        let teams = ["bank", "shop"];
+        for (team, id) in teams.into_iter().zip(1..) {
+            store.store.flush().await.unwrap();
+            store.append(RequestId(id), [(Shard(0), Rows::Traces(vec![span_of(team)]))]).await;
+        }
+        for _ in 0..2 {
+            let kept = names(Restriction::default());
+            assert_eq!(kept.len(), 1);
+            for team in teams {
+                let shown = names(Restriction::default().and_any_of(vec![format!(r#"{{team="{team}"}}"#)]));
+                assert_eq!(shown, Vec::from_iter(kept.iter().filter(|name| *name == team).cloned()));
+            }
+            store.store.flush().await.unwrap();
+            store.store.compact().await.unwrap();
+        }
+    }
+}
