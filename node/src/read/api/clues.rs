@@ -16,7 +16,7 @@ use oteld_query::analysis::errors::{ErrorGroup, ErrorGroups, ErrorSource, Errors
 use oteld_query::analysis::mask::mask;
 use oteld_query::analysis::trace::with_margin;
 use oteld_query::analysis::{Operation, failure};
-use oteld_query::{QueryError, QueryErrorKind};
+use oteld_query::{Merge, QueryError, QueryErrorKind};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 
@@ -332,26 +332,34 @@ impl<'a> Search<'a> {
             return;
         };
         let context = self.context;
-        let request = ErrorsRequest {
+        let [of_logs, of_spans] = [ErrorSource::Log, ErrorSource::Span].map(|source| ErrorsRequest {
             time_unix_nano: self.periods.window.clone(),
             service: Some(service.clone()),
+            source: Some(source),
             ..ErrorsRequest::default()
+        });
+        let logs = within(self.deadline, execute::run_merged(&context.state, &context.tenant, of_logs)).await;
+        let Some(mut groups) = self.accept("group the error logs", logs) else { return };
+
+        // A logged exception can describe the failed spans, but their join reads the errors of all services.
+        let spans = if groups.groups.values().any(is_logged_exception) {
+            self.announce_most_frequent_error(service, &groups);
+            within(self.deadline, Box::pin(group_errors(context, of_spans))).await
+        } else {
+            within(self.deadline, execute::run_merged(&context.state, &context.tenant, of_spans)).await
         };
-        let query = execute::run_merged(&context.state, &context.tenant, request.clone());
-        let found = within(self.deadline, query).await;
-        let Some(groups) = self.accept("group the errors", found) else { return };
-        let Some(mut lead) = Lead::of_most_frequent_error(service, &groups) else { return };
+        groups.merge(self.accept("group the failed spans", spans).unwrap_or_default());
+        let Some(lead) = self.announce_most_frequent_error(service, &groups) else { return };
+        Box::pin(self.follow(lead)).await;
+    }
+
+    /// Publishes the clues that need no further query.
+    fn announce_most_frequent_error(&mut self, service: &str, groups: &ErrorGroups) -> Option<Lead> {
+        let lead = Lead::of_most_frequent_error(service, groups)?;
         let of_failed_span = lead.trace_id.filter(|_| !lead.is_log);
         let trace = of_failed_span.map(|id| TraceClue { trace_id: hex::encode(id), is_failed: true });
         self.replace_clues(lead.clues(trace));
-
-        // A logged exception can describe the failed spans, but their join reads the errors of all services.
-        if !lead.is_log && groups.groups.values().any(is_logged_exception) {
-            let found = within(self.deadline, Box::pin(group_errors(context, request))).await;
-            let joined = self.accept("join the exceptions to their spans", found);
-            lead = joined.and_then(|groups| Lead::of_most_frequent_error(service, &groups)).unwrap_or(lead);
-        }
-        Box::pin(self.follow(lead)).await;
+        Some(lead)
     }
 
     /// Explains the likely cause instead, if the survey has one. Its window may end a little earlier.

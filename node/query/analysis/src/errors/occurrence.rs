@@ -8,7 +8,7 @@ use oteld_columnar::model::conventions::{
     first_value, is_blank,
 };
 use oteld_columnar::model::{AnyValue, Signal, Span, SpanRow, leads_to, service_name};
-use oteld_columnar::scan::{Field, Flow, Predicate, Projection, ScanError, ScanRequest};
+use oteld_columnar::scan::{Field, Flow, Predicate, Projection, ScanError, ScanRequest, Vector};
 use oteld_env::cancellation_point;
 use oteld_logql::ast::LogQuery;
 use oteld_logql::leaf::scan_lines;
@@ -109,18 +109,17 @@ pub(super) fn scan_spans(
     visit: Visitor<'_>,
 ) -> Result<(), QueryError> {
     let scope = context.scope(time_unix_nano);
-    let of_service = service.map(|service| {
-        Predicate::streams("service", move |streams| {
-            streams.field(stream_fields::SERVICE).map(|name| scalar_text(name) == service)
-        })
+    let are_own = service.map(|service| move |names: Vector| names.map(|name| scalar_text(name) == service));
+    let of_service = are_own.map(|are_own| {
+        Predicate::streams("service", move |streams| are_own(streams.field(stream_fields::SERVICE)))
     });
     let predicate = Predicate::all(of_service.into_iter().chain([failure::predicate()]));
     let is_read = |key: &str| key == FAILURE_FLAG || read_paths().any(|path| leads_to(key, path));
     let projection = Projection { attributes: Some(&is_read), ..Projection::ALL };
     let request = ScanRequest { projection, ..ScanRequest::new(Signal::Traces, &scope, &predicate) };
     vectorized::scan(context, &request, &mut |mut batch| {
-        if let Some(service) = service {
-            let is_own = batch.stream_field(stream_fields::SERVICE)?.map(|name| scalar_text(name) == service);
+        if let Some(are_own) = are_own {
+            let is_own = are_own(batch.stream_field(stream_fields::SERVICE)?);
             if !is_own.contains(&true) {
                 return Ok(Flow::Continue);
             }
