@@ -62,7 +62,7 @@ pub enum Command {
     AdvanceTime { unix_nano: u64 },
     /// Same as `AdvanceTime`, but leaves the floors of metrics that have rollups to `ExpireRolledUp`.
     AdvanceTimeForRollups { unix_nano: u64 },
-    /// Raises such a floor as far as its period allows, but not beyond `before`. The earlier points must have been rolled up.
+    /// Raises such a floor as far as it is due, but not beyond `before`. The earlier points must have been rolled up.
     /// The empty name stands for the default floor.
     ExpireRolledUp { tenant: String, before: Window },
     /// Compare-and-set of a named setting; `None` means unset.
@@ -191,6 +191,7 @@ pub enum Command {
     /// announcement. The limit must still be `bytes_max`.
     AnnounceSizeExpiry { tenant: String, bytes_max: u64, expiry: Option<SizeExpiry> },
     /// Raises the retention floors of all signals of a tenant, if its size limit is still `bytes_max` and that was announced.
+    /// That of metrics with rollups only becomes due.
     ExpireBySize { tenant: String, bytes_max: u64, before: Window },
     /// Records the keys of the metrics that each tenant has read today; see [`MetricReads`](crate::state::MetricReads).
     RecordMetricReads { reads: BTreeMap<String, BTreeSet<String>> },

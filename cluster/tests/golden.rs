@@ -147,6 +147,7 @@ fn commands() -> Vec<Command> {
         },
     ]);
     commands.extend(sampling_commands(commands.len() as u64));
+    commands.extend(rollup_commands());
     commands.extend(policy_commands());
     let files = [("kept.yaml".into(), Some("groups".into())), ("deleted.yaml".into(), None)].into();
     commands.push(Command::SetRuleFiles { tenant: "shop".into(), files, expect: [].into() });
@@ -243,6 +244,19 @@ fn notice_commands() -> [Command; 3] {
             from_unix_nano: 10,
             tail_due_unix_nano: Some(due_unix_nano),
         },
+    ]
+}
+
+fn rollup_commands() -> [Command; 5] {
+    let keep =
+        |days: u64| Limits { retention_seconds: [(Signal::Metrics, days * 86_400)].into(), bytes_max: None };
+    let set = |tenant: &str, expect, limits| Command::SetLimits { tenant: tenant.into(), expect, limits };
+    [
+        set("depot/rollups-1h", Limits::default(), keep(365)),
+        set("depot", Limits::default(), keep(1)),
+        Command::AdvanceTimeForRollups { unix_nano: 1_790_000_000_000_000_000 },
+        Command::ExpireRolledUp { tenant: "depot".into(), before: Window(240_000) },
+        set("depot", keep(1), Limits::default()),
     ]
 }
 

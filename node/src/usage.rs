@@ -246,6 +246,11 @@ impl SizeLimits {
             let first_warm = Window::of(now_unix_nano.saturating_sub(seconds.saturating_mul(1_000_000_000)));
             lower_to(&mut sizes, &with_replicas(1).await?, |window| window < first_warm);
         }
+        // These windows have only metrics left, which expire once they are rolled up.
+        for (tenant, windows) in &mut sizes.0 {
+            let until = state.tenants.get(tenant).and_then(|entry| entry.held_until_unix_nano);
+            windows.retain(|window, _| window.start_unix_nano() >= until.unwrap_or(0));
+        }
         Ok(sizes)
     }
 }

@@ -41,7 +41,7 @@ pub enum Feature {
     Tombstones,
     /// Enables the point of a rollup checkpoint that a restore writes. The previous release would take it for that of a window.
     ResentRollups,
-    /// Enables the commands that keep raw metrics until they are rolled up.
+    /// Enables the commands and the floors that keep raw metrics until they are rolled up.
     RollupsBeforeExpiry,
     /// Enables the closing of windows before their tail sampling, which pauses until then.
     TailClosures,
@@ -172,7 +172,11 @@ impl ClusterState {
         if let Some((node, known)) = lagging {
             return Err(Rejected::FeatureUnknown { node, known: known.feature_level });
         }
+        let had_rollups_before_expiry = self.supports(Feature::RollupsBeforeExpiry);
         self.feature_level = to;
+        if !had_rollups_before_expiry {
+            self.keep_floors_of_rollups();
+        }
         Ok(Applied::Done)
     }
 }

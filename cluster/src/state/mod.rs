@@ -14,6 +14,7 @@ mod notices;
 mod policies;
 mod recovery;
 mod retention;
+mod rollups;
 mod rules;
 mod sampling;
 mod saved;

@@ -103,8 +103,7 @@ impl ClusterState {
     }
 
     fn floor_after_notice(&self, tenant: &str, signal: Signal, due_unix_nano: u64) -> u64 {
-        let has_override = self.own_retention_seconds(tenant, signal).is_some();
-        let inherited = if has_override { 0 } else { self.inherited_floor(tenant, signal) };
+        let inherited = self.floor_without_override(tenant, signal);
         match self.retention_seconds_of(tenant, signal) {
             0 => inherited,
             seconds => inherited.max(floor_at(due_unix_nano, seconds)),
@@ -140,7 +139,8 @@ impl ClusterState {
         let is_shorter = seconds > 0 && (previous_seconds == 0 || seconds < previous_seconds);
         let expired = if previous_seconds == 0 { 0 } else { floor_at(self.time_unix_nano, previous_seconds) };
         // Without its override, a tenant inherits a floor that an earlier default may have raised further.
-        if due_unix_nano > 0 && (is_shorter || self.floor(&tenant, signal) > floor.max(expired)) {
+        let next_floor = self.floor(&tenant, signal).max(self.floor_without_override(&tenant, signal));
+        if due_unix_nano > 0 && (is_shorter || next_floor > floor.max(expired)) {
             self.period_notices.insert((tenant, signal), PeriodNotice { previous_seconds, due_unix_nano });
         }
         Ok(if withdrawn.is_some() { Applied::Done } else { applied })

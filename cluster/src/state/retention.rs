@@ -2,10 +2,9 @@
 //! is extended.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
-use oteld_types::internal_tenant::{is_internal, retention_parent, sampled_tenant};
+use oteld_types::internal_tenant::{retention_parent, sampled_tenant};
 use oteld_types::rollup::Resolution;
 use oteld_types::{Signal, Window};
 
@@ -60,8 +59,9 @@ impl ClusterState {
 
     /// Returns the [`ClusterState::storage_floor`] of each tenant that does not inherit it.
     pub fn storage_floors(&self, signal: Signal) -> BTreeMap<String, u64> {
-        let own =
-            self.tenants.keys().filter_map(|tenant| Some((tenant.clone(), self.own_floor(tenant, signal)?)));
+        let names =
+            self.tenants.keys().map(String::as_str).chain(Resolution::ALL.map(Resolution::default_tenant));
+        let own = names.filter_map(|tenant| Some((tenant.to_owned(), self.own_floor(tenant, signal)?)));
         let mut floors = BTreeMap::from_iter(own);
         for tenant in self.sampling.keys() {
             let expired = self.floor(tenant, signal);
@@ -79,20 +79,27 @@ impl ClusterState {
         of_parent.or(self.floors.get(&signal).copied()).unwrap_or(0)
     }
 
-    /// Returns the retention period of a tenant's rollups in seconds, 0 for forever; `None` if they are disabled.
-    pub fn rollup_retention_seconds(&self, owner: &str, resolution: Resolution) -> Option<u64> {
-        let own = self.own_retention_seconds(&resolution.tenant(owner), Signal::Metrics);
-        own.or_else(|| self.own_retention_seconds(resolution.default_tenant(), Signal::Metrics))
+    /// Returns the floor that a tenant inherits; 0 if it overrides the period.
+    pub(super) fn floor_without_override(&self, tenant: &str, signal: Signal) -> u64 {
+        if self.own_retention_seconds(tenant, signal).is_some() {
+            0
+        } else {
+            self.inherited_floor(tenant, signal)
+        }
     }
 
     /// Returns the tenant's own retention floor in Unix nanoseconds, or `None` if the default applies. A
-    /// tenant has its own if it overrides the retention period, its cutoff is later than the default, or a notice keeps it.
+    /// tenant has its own if it overrides the retention period, its cutoff is later than the default, or a notice or its
+    /// rollups keep it.
     pub(super) fn own_floor(&self, tenant: &str, signal: Signal) -> Option<u64> {
-        let entry = self.tenants.get(tenant)?;
+        let Some(entry) = self.tenants.get(tenant) else {
+            return self.floor_of_future_rollups(tenant, signal);
+        };
         let own = entry.floors.get(&signal).copied().unwrap_or(0);
         let is_own = entry.limits.retention_seconds.contains_key(&signal)
             || own > self.inherited_floor(tenant, signal)
-            || self.period_notice(tenant, signal).is_some();
+            || self.period_notice(tenant, signal).is_some()
+            || signal == Signal::Metrics && entry.held_until_unix_nano.is_some();
         is_own.then_some(own)
     }
 
@@ -113,6 +120,7 @@ impl ClusterState {
         self.time_unix_nano / Window::NANOS != unix_nano / Window::NANOS
             || self.notices_by_age().any(|notice| notice.due_unix_nano <= unix_nano)
             || !self.floors_due(unix_nano, awaits_rollups).is_empty()
+            || !self.floors_to_release(awaits_rollups).is_empty()
             || self
                 .sampling
                 .values()
@@ -121,7 +129,11 @@ impl ClusterState {
 
     /// Returns the retention floors to raise at time `unix_nano`, as `(tenant, signal, new floor)`. A tenant
     /// of `None` means the default floor. `awaits_rollups` omits the floors of metrics that have rollups.
-    fn floors_due(&self, unix_nano: u64, awaits_rollups: bool) -> Vec<(Option<String>, Signal, u64)> {
+    pub(super) fn floors_due(
+        &self,
+        unix_nano: u64,
+        awaits_rollups: bool,
+    ) -> Vec<(Option<String>, Signal, u64)> {
         let mut due = Vec::new();
         for signal in Signal::ALL {
             let seconds = self.retention_seconds(signal);
@@ -149,47 +161,6 @@ impl ClusterState {
         due
     }
 
-    /// Returns whether a tenant's own floor, or the default for the empty name, applies to raw metrics that are rolled up.
-    fn floor_has_rollups(&self, tenant: &str) -> bool {
-        let is_enabled = |owner: &str| {
-            Resolution::ALL.iter().any(|of| self.rollup_retention_seconds(owner, *of).is_some())
-        };
-        if !tenant.is_empty() {
-            return !is_internal(tenant) && is_enabled(tenant);
-        }
-        let mut owners = self.tenants.keys().filter_map(|name| Resolution::split_tenant(name));
-        owners.any(|(owner, _)| {
-            is_enabled(owner) && self.own_retention_seconds(owner, Signal::Metrics).is_none()
-        })
-    }
-
-    /// Returns the event times of the raw metrics that will expire once they are rolled up, by the tenant whose floor that raises.
-    /// The empty name stands for the tenants without a period of their own.
-    pub fn awaiting_rollups(&self) -> BTreeMap<String, Range<u64>> {
-        let due =
-            self.floors_due(self.time_unix_nano, false).into_iter().filter_map(|(tenant, signal, end)| {
-                let tenant = tenant.unwrap_or_default();
-                let start = self.floor(&tenant, signal);
-                (signal == Signal::Metrics && self.floor_has_rollups(&tenant)).then_some((tenant, start..end))
-            });
-        due.filter(|_| self.supports(Feature::RollupsBeforeExpiry)).collect()
-    }
-
-    pub(super) fn expire_rolled_up(&mut self, tenant: String, before: Window) -> Applied {
-        let before = before.start_unix_nano();
-        let Some(due) = self.awaiting_rollups().remove(&tenant).filter(|due| due.start < before) else {
-            return Applied::Unchanged;
-        };
-        let floors = if tenant.is_empty() {
-            &mut self.floors
-        } else {
-            &mut self.tenants.entry(tenant).or_default().floors
-        };
-        floors.insert(Signal::Metrics, due.end.min(before));
-        self.advance_tombstones();
-        Applied::Done
-    }
-
     /// Records the current time and advances the retention floors to match. The time may move backwards, but
     /// the cutoffs never do.
     pub(super) fn advance_time(&mut self, unix_nano: u64) -> Applied {
@@ -201,6 +172,7 @@ impl ClusterState {
             return Applied::Unchanged;
         }
         self.end_notices(unix_nano);
+        self.release_floors(awaits_rollups);
         for (tenant, signal, floor) in self.floors_due(unix_nano, awaits_rollups) {
             let floors = match tenant {
                 Some(tenant) => &mut self.tenants.entry(tenant).or_default().floors,
@@ -253,6 +225,8 @@ impl ClusterState {
         let due =
             Vec::from_iter(Signal::ALL.into_iter().filter(|signal| self.floor(tenant, *signal) < floor));
         let needs_announcement = !self.has_first_rules();
+        let awaits_rollups = self.supports(Feature::RollupsBeforeExpiry) && self.floor_has_rollups(tenant);
+        let metrics_floor = self.floor(tenant, Signal::Metrics);
         let entry = self.limited_tenant(tenant, bytes_max)?;
         let announced = entry.size_expiry.take_if(|expiry| before <= expiry.before);
         if announced.is_none() && needs_announcement {
@@ -263,6 +237,10 @@ impl ClusterState {
             return Ok(Applied::Unchanged);
         }
         entry.floors.extend(due.into_iter().map(|signal| (signal, floor)));
+        if awaits_rollups {
+            entry.floors.insert(Signal::Metrics, metrics_floor);
+            entry.held_until_unix_nano = entry.held_until_unix_nano.max(Some(floor));
+        }
         self.advance_tombstones();
         Ok(Applied::Done)
     }

@@ -34,6 +34,10 @@ impl ClusterState {
         let is_new = |signal: &&Signal| !known.retention_seconds.contains_key(signal);
         let signals = limits.retention_seconds.keys().filter(is_new);
         let floors = Vec::from_iter(signals.map(|signal| (*signal, self.floor(&tenant, *signal))));
+        let has_metrics = |limits: &Limits| limits.retention_seconds.contains_key(&Signal::Metrics);
+        if has_metrics(&known) && !has_metrics(&limits) {
+            self.end_metrics_override(&tenant);
+        }
         let entry = self.tenants.entry(tenant).or_default();
         entry.floors.extend(floors);
         entry.size_expiry = entry.size_expiry.filter(|_| limits.bytes_max == known.bytes_max);

@@ -136,6 +136,10 @@ pub struct TenantEntry {
     /// What the size limit is about to delete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_expiry: Option<SizeExpiry>,
+    /// Set if the floor of metrics is the tenant's own, so that it can wait for the rollups: after its override was removed, or
+    /// its size limit has deleted data. It then rises to this time, and without an override to the default floor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_until_unix_nano: Option<u64>,
 }
 
 /// A deletion that a size limit has announced. A change of the limit cancels it.

@@ -1,13 +1,10 @@
 //! Enables and disables rollups. Their retention is that of an internal tenant ([`oteld_types::rollup`]).
 
-use std::collections::BTreeSet;
-
 use oteld_api::admin::ChangeRetention;
 use oteld_cluster::command::Command;
 use oteld_cluster::retention::{parse_retention, retention_text};
 use oteld_cluster::state::ClusterState;
 use oteld_types::Signal;
-use oteld_types::internal_tenant::owner_of;
 use oteld_types::rollup::Resolution;
 
 use super::settings::PeriodChange;
@@ -48,20 +45,6 @@ pub(super) fn period_change(
     Ok(PeriodChange { tenant, signal: Signal::Metrics, command, message, objection })
 }
 
-/// Returns a warning if raw points of `tenant`, or else of any tenant, cannot be rolled up.
-pub(super) fn check_raw_retention(state: &ClusterState, tenant: Option<&str>) -> Option<String> {
-    let all = || state.tenants.keys().map(|name| owner_of(name)).chain([""]).collect();
-    let owners: BTreeSet<&str> = tenant.map_or_else(all, |tenant| [tenant].into());
-    owners.into_iter().find_map(|owner| {
-        let is_enabled = |resolution: &Resolution| state.rollup_retention_seconds(owner, *resolution).is_some();
-        let floor = |resolution: Resolution| state.floor(&resolution.tenant(owner), Signal::Metrics);
-        let rollup_floor = Resolution::ALL.into_iter().filter(is_enabled).map(floor).min()?;
-        let own = state.limits(owner).retention_seconds.get(&Signal::Metrics).copied();
-        (own.is_some() && state.floor(owner, Signal::Metrics) < rollup_floor)
-            .then(|| format!("the metrics of tenant {owner} reach further back than rollups can; the older samples will not be rolled up"))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use oteld_types::ClusterId;
@@ -91,9 +74,7 @@ mod tests {
     fn rollups_outlive_raw_points_and_are_deleted_only_with_confirmation() {
         let mut state = ClusterState { cluster: Some(ClusterId(1)), ..ClusterState::default() };
         state.settings.retention_seconds.insert(Signal::Metrics, 86_400);
-        assert_eq!(check_raw_retention(&state, None), None);
         apply(&mut state, None, Some("100d"), false).unwrap();
-        assert_eq!(check_raw_retention(&state, None), None, "raw points await their rollups");
         state.apply(state.changed_at + 1, Command::AdvanceTime { unix_nano: 1000 * DAY_NANOS }).unwrap();
         let floors = |state: &ClusterState| {
             ["a", "a/rollups-1h", "b/rollups-1h"]

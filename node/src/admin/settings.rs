@@ -88,9 +88,6 @@ impl Gatherer {
             })
             .await?;
         notices::append(&mut message, &self.meta.state(), &tenant, NoticeCause::Period { signal });
-        if let Some(warning) = rollups::check_raw_retention(&self.meta.state(), change.tenant.as_deref()) {
-            message = format!("{message}. Warning: {warning}");
-        }
         if let Some(paused) = self.meta.status().await.and_then(|status| status.retention_waits) {
             message = format!("{message}, but {paused}");
         }

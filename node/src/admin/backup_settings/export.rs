@@ -81,8 +81,12 @@ pub(super) fn settings(state: &ClusterState) -> Vec<Setting> {
         settings.push(Setting::Retention { tenant: None, signal, seconds: state.retention_seconds(signal) });
     }
     for (tenant, entry) in tenants {
-        let TenantEntry { limits: Limits { retention_seconds, bytes_max }, floors: _, size_expiry: _ } =
-            entry;
+        let TenantEntry {
+            limits: Limits { retention_seconds, bytes_max },
+            floors: _,
+            size_expiry: _,
+            held_until_unix_nano: _,
+        } = entry;
         settings.extend(bytes_max.map(|bytes_max| Setting::SizeLimit { tenant: tenant.clone(), bytes_max }));
         for (&signal, &seconds) in retention_seconds {
             settings.push(Setting::Retention { tenant: Some(tenant.clone()), signal, seconds });
