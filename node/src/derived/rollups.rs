@@ -13,7 +13,9 @@ use oteld_cluster::command::Command;
 use oteld_cluster::handle::MetaHandle;
 use oteld_columnar::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_query::Merge;
-use oteld_query::promql::rollup::{BuildRequest, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant};
+use oteld_query::promql::rollup::{
+    BuildRequest, Coverage, CoverageRequest, Day, DayState, NewBlocks, rollup_tenant,
+};
 use oteld_query::promql::{BirthSearch, Births};
 use oteld_query::{QueryError, QueryErrorKind};
 use oteld_rpc::jobs::Job;
@@ -46,6 +48,7 @@ pub struct RollupCounters {
 }
 
 /// Keeps the rollups of all tenants up to date.
+#[derive(Clone)]
 pub struct RollupWriter {
     pub data: DataAccess,
     pub view: ClusterView,
@@ -65,50 +68,62 @@ pub(crate) struct Conditions {
     resolutions: Vec<Resolution>,
 }
 
+type States = BTreeMap<Resolution, DayState>;
+
 /// What a front remembers of a day between rounds.
 #[derive(Default)]
 pub(crate) struct DayProgress {
     /// The time since which the day has needed a build.
     due_since: Option<Instant>,
     /// The state that prompted the last build. Duplicate rows keep a day outdated until they are compacted.
-    built: BTreeMap<Resolution, DayState>,
+    built: States,
     /// Whether the day had unflushed points since the last build. If they replace values, the row count does not show it.
     has_changed: bool,
 }
 
 impl DayProgress {
-    /// Returns the resolutions to build now, given their states and whether this front owns the day.
-    fn due(
-        &mut self,
-        states: &[(Resolution, DayState)],
-        is_owner: bool,
-        interval: Duration,
-    ) -> Vec<Resolution> {
-        let is_unflushed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
-        self.has_changed |= is_unflushed && is_owner;
+    /// Returns the resolutions to build now, given the states of their flushed points.
+    fn due(&mut self, states: &States, is_unflushed: bool, interval: Duration) -> Vec<Resolution> {
+        self.has_changed |= is_unflushed;
         // A repaired day can lose the same number of blocks again.
         self.built.retain(|resolution, built| {
             !(matches!(built, DayState::Inconsistent { .. })
-                && states.contains(&(*resolution, DayState::Current)))
+                && states.get(resolution) == Some(&DayState::Current))
         });
-        let is_due = |(resolution, state): &&(Resolution, DayState)| match state {
-            DayState::Current => self.has_changed,
-            DayState::Unflushed => true,
-            DayState::Outdated(_)
-            | DayState::Inconsistent { .. }
-            | DayState::Resent(_)
-            | DayState::Deleted(_) => self.has_changed || self.built.get(resolution) != Some(state),
-        };
-        let due: Vec<Resolution> = states.iter().filter(is_due).map(|(resolution, _)| *resolution).collect();
-        if due.is_empty() {
-            self.due_since = None;
-            return due;
-        }
-        let rounds = if is_unflushed { UNFLUSHED_ROUNDS } else { 0 };
-        let has_waited =
-            self.due_since.get_or_insert_with(Instant::now).elapsed() >= interval.saturating_mul(rounds);
-        // A former owner still builds a change that it saw, because the new owner may be unable to detect it.
-        if has_waited && (is_owner || self.has_changed) { due } else { Vec::new() }
+        let due = Vec::from_iter(states.keys().copied().filter(|of| self.needs_build(*of, states[of])));
+        self.due_since = (!due.is_empty()).then(|| self.due_since.unwrap_or_else(Instant::now));
+        let flush_timeout = interval.saturating_mul(UNFLUSHED_ROUNDS);
+        let awaits_flush =
+            is_unflushed && self.due_since.is_some_and(|since| since.elapsed() < flush_timeout);
+        if awaits_flush { Vec::new() } else { due }
+    }
+
+    fn needs_build(&self, resolution: Resolution, state: DayState) -> bool {
+        self.has_changed || state != DayState::Current && self.built.get(&resolution) != Some(&state)
+    }
+}
+
+/// A retention floor that is due, and the tenants whose raw points it deletes.
+struct DueFloor {
+    /// Its key in [`ClusterState::awaiting_rollups`](oteld_cluster::state::ClusterState::awaiting_rollups).
+    owner: String,
+    tenants: Vec<Tenant>,
+    end: Window,
+}
+
+/// The work that one day of a tenant needs.
+struct Build {
+    tenant: Tenant,
+    day: Day,
+    resolutions: Vec<Resolution>,
+    /// See [`Coverage::deduplicated_unix_nano`].
+    deduplicated_unix_nano: u64,
+}
+
+impl Build {
+    fn new(tenant: &Tenant, day: Day, resolutions: Vec<Resolution>, coverage: &Coverage) -> Self {
+        let deduplicated_unix_nano = coverage.deduplicated_unix_nano(day);
+        Build { tenant: tenant.clone(), day, resolutions, deduplicated_unix_nano }
     }
 }
 
@@ -161,68 +176,87 @@ impl PeriodicJob for RollupWriter {
 }
 
 impl RollupWriter {
-    /// Raises the retention floors of this front's share that await rollups.
+    /// Raises the floors that await rollups up to the first day that needs a build. A restore calls this before it writes rows,
+    /// which would otherwise expire halfway through.
+    pub(crate) async fn expire_built_days(&self) -> Result<(), QueryError> {
+        if self.view.state().awaiting_rollups().is_empty() {
+            return Ok(());
+        }
+        for floor in self.due_floors(&self.data.tenants(Signal::Metrics).await?) {
+            self.raise_floor(&floor, &self.pending_days(&floor).await?).await?;
+        }
+        Ok(())
+    }
+
+    /// Raises the floors of this front's share that await rollups, even if one fails.
     async fn expire_raw_points(&self, share: &Share, listing: &TenantListing) -> Result<(), QueryError> {
-        let state = self.view.state();
-        let finished_unix_nano = Day::first_unfinished(listing.listed_unix_nano).time_unix_nano().start;
         let mut outcome = Ok(());
-        for (owner, due) in state.awaiting_rollups() {
-            let end_unix_nano = due.end.min(finished_unix_nano);
-            if end_unix_nano <= due.start || !share.has_tenant(&owner) {
-                continue;
+        for floor in self.due_floors(listing) {
+            if share.has_tenant(&floor.owner) {
+                outcome = outcome.and(self.build_and_expire(&floor).await);
             }
-            let has_floor = |name: &&String| {
-                **name == owner
-                    || owner.is_empty() && state.own_retention_seconds(name, Signal::Metrics).is_none()
-            };
-            let tenants =
-                Vec::from_iter(listing.write_times.keys().filter(has_floor).map(|name| Tenant::new(name)));
-            outcome = outcome.and(self.raise_floor(owner, &tenants, Window::of(end_unix_nano)).await);
         }
         outcome
     }
 
-    /// Raises the floor of `tenants` towards `end`. Builds the first day that is not current itself, because duplicate rows can keep
-    /// a day outdated although its owner has built it. Stops before the next such day.
-    async fn raise_floor(&self, owner: String, tenants: &[Tenant], end: Window) -> Result<(), QueryError> {
-        let mut pending = BTreeMap::<Day, Vec<_>>::new();
-        for tenant in tenants {
+    /// Returns the floors that await the rollups of finished days.
+    fn due_floors(&self, listing: &TenantListing) -> Vec<DueFloor> {
+        let state = self.view.state();
+        let finished = Day::first_unfinished(listing.listed_unix_nano).windows().start;
+        let due_floor = |(owner, due): (String, Range<u64>)| {
+            let end = Window::of(due.end).min(finished);
+            let names = listing.write_times.keys().filter(|name| state.floor_owner(name) == owner);
+            let tenants = names.map(|name| Tenant::new(name)).collect();
+            (Window::of(due.start) < end).then_some(DueFloor { owner, tenants, end })
+        };
+        state.awaiting_rollups().into_iter().filter_map(due_floor).collect()
+    }
+
+    /// Builds the first pending day of a floor, and raises the floor up to the next. Waiting for the day's owner would not
+    /// suffice, because duplicate rows can keep a day outdated although it was built.
+    async fn build_and_expire(&self, floor: &DueFloor) -> Result<(), QueryError> {
+        let mut pending = self.pending_days(floor).await?;
+        for build in pending.pop_first().map(|(_, builds)| builds).unwrap_or_default() {
+            if !self.build_day(&build).await? {
+                return Ok(());
+            }
+        }
+        self.raise_floor(floor, &pending).await
+    }
+
+    /// Returns the builds without which a floor would delete points that no rollup has.
+    async fn pending_days(&self, floor: &DueFloor) -> Result<BTreeMap<Day, Vec<Build>>, QueryError> {
+        let mut pending = BTreeMap::<Day, Vec<Build>>::new();
+        for tenant in &floor.tenants {
             let policy = self.data.read.leaf_client.rollup_policy(tenant);
-            let floor = Window::of(policy.floor_unix_nano);
-            if policy.tiers.is_empty() || floor >= end {
+            let start = Window::of(policy.floor_unix_nano);
+            if policy.tiers.is_empty() || start >= floor.end {
                 continue;
             }
-            let days = Day::of(floor)..Day(Day::of(Window(end.0 - 1)).0 + 1);
+            let days = Day::of(start)..Day(Day::of(Window(floor.end.0 - 1)).0 + 1);
             let request = CoverageRequest { days: days.clone(), resolutions: policy.resolutions().collect() };
             let coverage = self.data.query(tenant, request).await?;
-            // A memtable reveals only the first and the last day of its points, so any day from there on may have some.
-            let listed = coverage.days();
-            let is_unflushed =
-                |day: &&Day| policy.resolutions().any(|of| coverage.state(of, **day) == DayState::Unflushed);
-            let first_unflushed = listed.iter().find(is_unflushed).copied().unwrap_or(days.end);
-            let first = listed.first().map_or(days.end, |first| days.start.max(*first));
-            for day in (first.0..days.end.0).map(Day) {
+            for day in coverage.days().into_iter().filter(|day| days.contains(day)) {
                 let mut states = policy.buildable_states(&coverage, day);
-                states.retain(|(_, state)| *state != DayState::Current || day >= first_unflushed);
+                states.retain(|(_, state)| *state != DayState::Current);
                 if !states.is_empty() && coverage.has_raw_points(day) {
-                    let resolutions = Vec::from_iter(states.into_iter().map(|(resolution, _)| resolution));
-                    pending.entry(day).or_default().push((
-                        tenant,
-                        resolutions,
-                        coverage.deduplicated_unix_nano(day),
-                    ));
+                    let resolutions = states.into_iter().map(|(resolution, _)| resolution).collect();
+                    pending.entry(day).or_default().push(Build::new(tenant, day, resolutions, &coverage));
                 }
             }
         }
-        if let Some((day, builds)) = pending.pop_first() {
-            for (tenant, resolutions, deduplicated_unix_nano) in builds {
-                if !self.build_day(tenant, day, &resolutions, deduplicated_unix_nano).await? {
-                    return Ok(());
-                }
-            }
-        }
-        let before = pending.keys().next().map_or(end, |day| day.windows().start);
-        let proposed = self.meta.propose(Command::ExpireRolledUp { tenant: owner, before }).await;
+        Ok(pending)
+    }
+
+    /// Raises a floor up to its first pending day.
+    async fn raise_floor(
+        &self,
+        floor: &DueFloor,
+        pending: &BTreeMap<Day, Vec<Build>>,
+    ) -> Result<(), QueryError> {
+        let before = pending.keys().next().map_or(floor.end, |day| day.windows().start);
+        let proposed =
+            self.meta.propose(Command::ExpireRolledUp { tenant: floor.owner.clone(), before }).await;
         proposed.map(drop).map_err(|error| {
             QueryError::new(QueryErrorKind::Unavailable, format!("cannot expire the raw samples: {error}"))
         })
@@ -243,49 +277,52 @@ impl RollupWriter {
             if policy.tiers.is_empty() {
                 return Ok(true);
             }
-            let days = Day::of(Window::of(policy.floor_unix_nano))
+            let range = Day::of(Window::of(policy.floor_unix_nano))
                 ..Day::first_unfinished(self.data.now_unix_nanos());
-            let request = CoverageRequest { days: days.clone(), resolutions: policy.resolutions().collect() };
+            let request =
+                CoverageRequest { days: range.clone(), resolutions: policy.resolutions().collect() };
             let coverage = self.data.query(tenant, request).await?;
-            let days: BTreeSet<Day> = coverage.days().into_iter().filter(|day| days.contains(day)).collect();
+            let mut days = coverage.days();
+            days.retain(|day| range.contains(day));
             progress.retain(|day, _| days.contains(day));
-            let due = days.into_iter().filter_map(|day| {
-                let states = policy.buildable_states(&coverage, day);
-                let is_owner = share.has_period(&tenant.0, day.0);
-                let due = progress.entry(day).or_default().due(&states, is_owner, self.interval);
-                (!due.is_empty() && !attempted.contains(&day)).then_some((day, due, states))
-            });
+
             // The oldest day expires first, and a query reads raw points from the first outdated day on.
-            let Some((day, resolutions, states)) = due.min_by_key(|(day, ..)| *day) else {
-                let is_pending = |(day, of): (&Day, &DayProgress)| {
-                    of.has_changed || of.due_since.is_some() && share.has_period(&tenant.0, day.0)
-                };
-                return outcome.map(|()| !progress.iter().any(is_pending));
-            };
-            attempted.insert(day);
-            match self.build_day(tenant, day, &resolutions, coverage.deduplicated_unix_nano(day)).await {
-                Ok(_) => {
-                    let has_changed = states.iter().any(|(_, state)| *state == DayState::Unflushed);
-                    progress.insert(
-                        day,
-                        DayProgress { due_since: None, built: states.into_iter().collect(), has_changed },
-                    );
+            let mut oldest_due = None;
+            let mut is_done = true;
+            for day in days {
+                let is_owner = share.has_period(&tenant.0, day.0);
+                // A former owner still builds a change that it saw, because the new owner may be unable to detect it.
+                if !is_owner && !progress.get(&day).is_some_and(|of| of.has_changed) {
+                    continue;
                 }
-                Err(error) => outcome = outcome.and(Err(error)),
+                let buildable = policy.buildable_states(&coverage, day);
+                let states = States::from_iter(
+                    buildable.iter().map(|(of, _)| (*of, coverage.flushed_state(*of, day))),
+                );
+                let is_unflushed = !states.is_empty() && coverage.has_unflushed_points(day);
+                let of_day = progress.entry(day).or_default();
+                let resolutions = of_day.due(&states, is_unflushed, self.interval);
+                // A flush is not a write, so it would not end the tenant's idleness.
+                is_done &= of_day.due_since.is_none()
+                    && buildable.iter().all(|(_, state)| *state != DayState::Unflushed);
+                if oldest_due.is_none() && !resolutions.is_empty() && !attempted.contains(&day) {
+                    let next =
+                        DayProgress { due_since: None, built: states, has_changed: is_unflushed && is_owner };
+                    oldest_due = Some((Build::new(tenant, day, resolutions, &coverage), next));
+                }
             }
+            let Some((build, next)) = oldest_due else { return outcome.map(|()| is_done) };
+            attempted.insert(build.day);
+            let built = self.build_day(&build).await;
+            outcome = outcome.and(built.map(|_| _ = progress.insert(build.day, next)));
         }
         outcome.map(|()| false)
     }
 
     /// Writes the missing and outdated blocks of a day, and then its checkpoints. Returns false if it has points, but still
     /// lacks a checkpoint.
-    async fn build_day(
-        &self,
-        tenant: &Tenant,
-        day: Day,
-        resolutions: &[Resolution],
-        deduplicated_unix_nano: u64,
-    ) -> Result<bool, QueryError> {
+    async fn build_day(&self, build: &Build) -> Result<bool, QueryError> {
+        let Build { ref tenant, day, ref resolutions, deduplicated_unix_nano } = *build;
         // The clock of a storage node may be ahead.
         let started_unix_nano = self.data.now_unix_nanos().max(deduplicated_unix_nano);
         let started = Instant::now();
@@ -380,47 +417,38 @@ mod tests {
 
     use super::*;
 
+    const MINUTE: Duration = Duration::from_mins(1);
+
+    fn hourly(state: DayState) -> States {
+        [(Resolution::Hour, state)].into()
+    }
+
+    fn is_due(day: &mut DayProgress, state: DayState, is_unflushed: bool) -> bool {
+        !day.due(&hourly(state), is_unflushed, MINUTE).is_empty()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn owner_builds_a_day_after_its_flush() {
-        let minute = Duration::from_mins(1);
-        let hourly = |state| [(Resolution::Hour, state)];
         let mut first = DayProgress::default();
+        assert!(!is_due(&mut first, DayState::Current, false));
+        assert!(!is_due(&mut first, DayState::Current, true));
+        assert!(is_due(&mut first, DayState::Current, false), "values may have been replaced");
+
         let mut second = DayProgress::default();
-        assert!(first.due(&hourly(DayState::Current), true, minute).is_empty());
-        assert!(first.due(&hourly(DayState::Unflushed), true, minute).is_empty());
-        assert_eq!(
-            first.due(&hourly(DayState::Current), true, minute),
-            [Resolution::Hour],
-            "values may have been replaced"
-        );
-        assert_eq!(
-            first.due(&hourly(DayState::Current), false, minute),
-            [Resolution::Hour],
-            "as a former owner"
-        );
+        assert!(is_due(&mut second, DayState::Outdated(7), false));
+        second.built = hourly(DayState::Outdated(7));
+        assert!(!is_due(&mut second, DayState::Outdated(7), false), "the extra rows are duplicates");
 
-        assert!(second.due(&hourly(DayState::Outdated(7)), false, minute).is_empty());
-        assert_eq!(second.due(&hourly(DayState::Outdated(7)), true, minute), [Resolution::Hour]);
-        second.built = hourly(DayState::Outdated(7)).into();
-        assert!(
-            second.due(&hourly(DayState::Outdated(7)), true, minute).is_empty(),
-            "the extra rows are duplicates"
-        );
-
-        assert!(second.due(&hourly(DayState::Unflushed), true, minute).is_empty());
-        sleep(minute * UNFLUSHED_ROUNDS).await;
-        assert_eq!(
-            second.due(&hourly(DayState::Unflushed), true, minute),
-            [Resolution::Hour],
-            "points keep arriving"
-        );
+        assert!(!is_due(&mut second, DayState::Outdated(7), true));
+        sleep(MINUTE * UNFLUSHED_ROUNDS).await;
+        assert!(is_due(&mut second, DayState::Outdated(7), true), "points keep arriving");
     }
 
     #[tokio::test(start_paused = true)]
     async fn inconsistent_day_is_rebuilt_when_its_raw_points_arrive() {
-        let hourly = |raw_rows| [(Resolution::Hour, DayState::Inconsistent { blocks: 3, raw_rows })];
-        let mut day = DayProgress { built: hourly(0).into(), ..DayProgress::default() };
-        assert!(day.due(&hourly(0), true, Duration::from_mins(1)).is_empty());
-        assert_eq!(day.due(&hourly(64), true, Duration::from_mins(1)), [Resolution::Hour]);
+        let state = |raw_rows| DayState::Inconsistent { blocks: 3, raw_rows };
+        let mut day = DayProgress { built: hourly(state(0)), ..DayProgress::default() };
+        assert!(!is_due(&mut day, state(0), false));
+        assert!(is_due(&mut day, state(64), false));
     }
 }

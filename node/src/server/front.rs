@@ -2,8 +2,10 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
+use futures_util::FutureExt;
 use oteld_columnar::batch::SeriesCache;
 use oteld_columnar::scan::QueryMemory;
 use oteld_env::Env;
@@ -12,6 +14,7 @@ use oteld_query::result_cache::ResultCache;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::admin::backup_settings;
 use crate::alerting::Alerting;
 use crate::alerting::ruler::{self, Ruler};
 use crate::auth::AuditLog;
@@ -203,15 +206,30 @@ impl Front {
             self.spawn_job(env, self.statistics.clone(), stop);
         }
         if !config.rollups.interval.is_zero() {
-            let rollups = RollupWriter {
-                data: self.statistics.data.clone(),
-                view: self.view.clone(),
-                meta: gatherer.meta.clone(),
-                interval: config.rollups.interval,
-                counters: self.rollups.clone(),
-            };
-            self.spawn_job(env, rollups, stop);
+            self.spawn_job(env, self.rollup_writer(gatherer, config.rollups.interval), stop);
         }
+    }
+
+    fn rollup_writer(&self, gatherer: &Gatherer, interval: Duration) -> RollupWriter {
+        RollupWriter {
+            data: self.statistics.data.clone(),
+            view: self.view.clone(),
+            meta: gatherer.meta.clone(),
+            interval,
+            counters: self.rollups.clone(),
+        }
+    }
+
+    /// Returns the route that restores settings.
+    pub(super) fn settings_restore(&self, gatherer: &Gatherer) -> Router {
+        // This writer runs no rounds.
+        let rollups = self.rollup_writer(gatherer, Duration::MAX);
+        let expire = move || {
+            let rollups = rollups.clone();
+            // After a failure, the job raises the floors later.
+            async move { _ = rollups.expire_built_days().await }.boxed()
+        };
+        backup_settings::restore_router(gatherer.clone(), Arc::new(expire))
     }
 
     pub(super) fn deletions(&self, gatherer: &Gatherer) -> Deletions {

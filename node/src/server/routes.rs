@@ -188,7 +188,7 @@ fn admin_routes(routes: Routes, front: Option<&Front>, gatherer: &Gatherer) -> R
         return routes.allow(Scope::Admin, elsewhere).allow(Scope::Monitor, usage);
     };
     let changes = restore::router(front.restore.clone())
-        .merge(admin::backup_settings::restore_router(gatherer.clone()))
+        .merge(front.settings_restore(gatherer))
         .merge(deletion::http::router(front.deletions(gatherer)))
         .merge(front.alerting(gatherer).admin_router())
         .merge(usage::router(front.size_limits(gatherer)));

@@ -7,10 +7,13 @@ mod dropped;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::post;
 use axum::{Extension, Json, Router};
+use futures_util::future::BoxFuture;
 use oteld_api::admin::settings::{
     EXPORT_SETTINGS_PATH, ExportedSettings, RESTORE_SETTINGS_PATH, RestoreSettings, RestoreStep,
     RestoredSettings,
@@ -18,7 +21,6 @@ use oteld_api::admin::settings::{
 use oteld_cluster::command::{Applied, Command};
 use oteld_cluster::handle::ProposeError;
 use oteld_types::policy::HashKey;
-use oteld_types::{Signal, Window};
 
 use super::expiry::stored_rows;
 use crate::auth::AuditDetail;
@@ -28,15 +30,18 @@ use plan::{Plan, Target};
 /// Maximum size of a restore request. It exceeds that of the most tokens and rule files that a cluster can have.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 
+/// Raises the retention floors that only the job of the rollups may raise.
+pub type ExpireBuiltDays = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 pub(super) fn export_router() -> Router<Gatherer> {
     // POST, so that the audit log records who obtained the secrets.
     Router::new().route(EXPORT_SETTINGS_PATH, post(export_settings))
 }
 
 /// Returns the route that restores settings. Only fronts serve it, because only they can restore the rows too.
-pub fn restore_router(gatherer: Gatherer) -> Router {
+pub fn restore_router(gatherer: Gatherer, expire_built_days: ExpireBuiltDays) -> Router {
     let restore = post(restore_settings).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX));
-    Router::new().route(RESTORE_SETTINGS_PATH, restore).with_state(gatherer)
+    Router::new().route(RESTORE_SETTINGS_PATH, restore).with_state((gatherer, expire_built_days))
 }
 
 async fn export_settings(State(gatherer): State<Gatherer>) -> Json<ExportedSettings> {
@@ -48,7 +53,7 @@ async fn export_settings(State(gatherer): State<Gatherer>) -> Json<ExportedSetti
 }
 
 async fn restore_settings(
-    State(gatherer): State<Gatherer>,
+    State((gatherer, expire_built_days)): State<(Gatherer, ExpireBuiltDays)>,
     request: Result<Json<RestoreSettings>, JsonRejection>,
 ) -> Result<(Extension<AuditDetail>, Json<RestoredSettings>), AdminError> {
     let request = request?.0;
@@ -66,7 +71,8 @@ async fn restore_settings(
     }
     // Otherwise, rows would be reported as restored and expire a moment later.
     gatherer.await_cluster_time().await;
-    gatherer.expire_absent_metrics().await?;
+    expire_built_days().await;
+    gatherer.latest_state().await?;
     Ok((Extension(AuditDetail(outcome.changes.join("; "))), Json(outcome)))
 }
 
@@ -87,22 +93,6 @@ impl Gatherer {
             new_hash_key: HashKey(self.env.random.next_u128().to_le_bytes()),
         };
         self.env.tasks.blocking(move || plan::plan(target, &request)).await
-    }
-
-    /// Raises the floors that await rollups, if there are no points to roll up. The job would do so only during the restore.
-    async fn expire_absent_metrics(&self) -> Result<(), AdminError> {
-        let awaiting = self.meta.state().awaiting_rollups();
-        if awaiting.is_empty() {
-            return Ok(());
-        }
-        let stored = stored_rows(&self.gather().await);
-        let metrics = stored.iter().filter(|rows| rows.signal == Signal::Metrics);
-        let oldest_unix_nano = metrics.map(|rows| rows.oldest_unix_nano).min().unwrap_or(u64::MAX);
-        let absent = awaiting.into_iter().filter(|(_, due)| due.end <= oldest_unix_nano);
-        let commands = Vec::from_iter(
-            absent.map(|(tenant, due)| Command::ExpireRolledUp { tenant, before: Window::of(due.end) }),
-        );
-        self.commit_all(commands).await
     }
 
     /// Commits commands as one Raft log entry. Fails if any of them is rejected.

@@ -107,7 +107,7 @@ impl Revised {
 pub enum DayState {
     /// The rollups cover all raw points that have not expired.
     Current,
-    /// Raw points are in memtables. A build waits for their flush, because more usually follow.
+    /// Raw points may be in memtables. A build waits for their flush, because more usually follow.
     Unflushed,
     /// The rollups are missing, or the segments have late or duplicate points. Has the number of raw rows.
     Outdated(u64),
@@ -146,13 +146,19 @@ fn keep_max<K: Ord, V: Copy + Ord>(all: &mut BTreeMap<K, V>, key: K, value: V) {
 }
 
 impl Coverage {
-    /// Returns the days that have raw points, blocks or a checkpoint.
+    /// Returns the days that have blocks or a checkpoint, or may have raw points.
     pub fn days(&self) -> BTreeSet<Day> {
-        let unflushed = self.unflushed.iter().flat_map(|(first, last)| [first, last]);
-        let windows =
-            self.flushed.keys().chain(unflushed).chain(self.checkpoints.keys().map(|(_, window)| window));
+        let unflushed =
+            self.unflushed.iter().flat_map(|(first, last)| (Day::of(*first).0..=Day::of(*last).0).map(Day));
+        let windows = self.flushed.keys().chain(self.checkpoints.keys().map(|(_, window)| window));
         let of_blocks = self.blocks.keys().chain(self.expected_blocks.keys()).map(|(_, day)| *day);
-        windows.copied().map(Day::of).chain(of_blocks).collect()
+        windows.copied().map(Day::of).chain(unflushed).chain(of_blocks).collect()
+    }
+
+    /// Returns whether a memtable has points of a day. [`DayState::Unflushed`] also covers the days between such days, of which
+    /// a single old point can make any number.
+    pub fn has_unflushed_points(&self, day: Day) -> bool {
+        self.unflushed.iter().any(|(first, last)| [*first, *last].map(Day::of).contains(&day))
     }
 
     pub fn has_raw_points(&self, day: Day) -> bool {
@@ -229,10 +235,16 @@ impl Coverage {
 
     /// Returns what a day needs.
     pub fn state(&self, resolution: Resolution, day: Day) -> DayState {
+        if day.each_window().any(|window| self.is_unflushed(window)) {
+            return DayState::Unflushed;
+        }
+        self.flushed_state(resolution, day)
+    }
+
+    /// Same as [`Coverage::state`], but ignores the memtables.
+    pub fn flushed_state(&self, resolution: Resolution, day: Day) -> DayState {
         let raw_rows = self.flushed.range(day.windows()).map(|(_, rows)| rows).sum();
-        if self.unflushed.iter().any(|(first, last)| [*first, *last].map(Day::of).contains(&day)) {
-            DayState::Unflushed
-        } else if let Some(digest) = self.new_deletions(resolution, day) {
+        if let Some(digest) = self.new_deletions(resolution, day) {
             DayState::Deleted(digest)
         } else if self.has_checkpoint(resolution, day) && !self.is_consistent(resolution, day) {
             DayState::Inconsistent { blocks: self.block_count(resolution, day), raw_rows }
@@ -468,7 +480,8 @@ pub fn coverage(
                 + found.built.len()),
     )?;
 
-    let digests = found.days().into_iter().map(|day| (day, deletion_digest(context, day)));
+    let days = found.days().into_iter().filter(|day| request.days.contains(day));
+    let digests = days.map(|day| (day, deletion_digest(context, day)));
     found.deletions = digests.filter(|(_, digest)| *digest != 0).collect();
     budget.reserve(ENTRY_BYTES * (found.deletions.len() + found.expected_deletions.len()))?;
     Ok(found)

@@ -152,6 +152,16 @@ async fn stale_rollups_are_read_only_after_points_expire() {
 }
 
 #[tokio::test]
+async fn every_day_of_a_memtable_is_listed_as_unflushed() {
+    let mut cluster = Cluster::new().await;
+    let points = [0, 30, 60].map(|hour| point(START_MS + hour * HOUR_MS, 0, PointValue::Int(1)));
+    cluster.write(&Tenant::default(), rows(MetricKind::Gauge, points)).await;
+    let coverage = cluster.coverage();
+    let states = Vec::from_iter(coverage.days().into_iter().map(|day| coverage.state(Resolution::Hour, day)));
+    assert_eq!(states, [DayState::Unflushed; 3]);
+}
+
+#[tokio::test]
 async fn resent_values_reach_the_rollups_whenever_they_are_merged() {
     let mut resent_states = 0;
     for seed in 0..12 {
