@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The tenants that have rows of a signal.
 pub(crate) struct TenantListing {
-    /// The time of each tenant's last write by the storage nodes' clocks, in Unix nanoseconds.
+    /// The time of each tenant's last write by this front's clock, in Unix nanoseconds.
     pub write_times: BTreeMap<String, u64>,
     /// A time of this front's clock before the listing was requested.
     pub listed_unix_nano: u64,
@@ -60,9 +60,10 @@ impl<P: Default, C: PartialEq> Schedule<P, C> {
         let mut turns = Vec::new();
         for ((name, state), written_unix_nano) in self.tenants.iter_mut().zip(write_times.into_values()) {
             let conditions = conditions_of(name);
-            // The two times are from different clocks.
+            // A turn that seems to be in the future was before the clock was set back.
             let is_idle = state.done.as_ref().is_some_and(|(done_unix_nano, then)| {
-                written_unix_nano.saturating_add(SETTLE_NANOS) <= *done_unix_nano && *then == conditions
+                (written_unix_nano.saturating_add(SETTLE_NANOS)..=listed_unix_nano).contains(done_unix_nano)
+                    && *then == conditions
             });
             if !is_idle {
                 let tenant = Tenant::new(name);
@@ -144,13 +145,16 @@ mod tests {
         let settled = 10 + SETTLE_NANOS;
         for (written, listed, conditions, is_done, has_turn) in [
             (10, 20, 0, true, true),
-            // The storage node's clock may be behind, so a write may have followed the last turn.
+            // The time of a write is approximate, so it may have followed the last turn.
             (10, settled, 0, false, true),
             (10, settled, 0, true, true),
             (10, settled + 1, 0, true, false),
             (10, settled + 2, 1, true, true),
             (10, 9 * settled, 1, true, false),
             (settled, 9 * settled, 1, true, true),
+            (settled, 9 * settled, 1, true, false),
+            // The clock was set back.
+            (settled, 5 * settled, 1, true, true),
         ] {
             let turns = schedule.round(listing(&[("a", written)], listed), SECOND, |_| conditions);
             assert_eq!(turns.map(|turn| turn.finish(is_done)).count(), usize::from(has_turn), "{listed}");

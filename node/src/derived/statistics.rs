@@ -215,7 +215,9 @@ impl StatisticsWriter {
         };
 
         let checks = turn.progress();
-        checks.retain(|window, _| due.contains_key(window));
+        // A check is in the future if the clock was set back. Rows that arrive until then would seem to precede it.
+        let latest_unix_nano = self.data.now_unix_nanos();
+        checks.retain(|window, check| due.contains_key(window) && check.time_unix_nano <= latest_unix_nano);
         let mut outcome = Ok(());
         let mut count = 0;
         for (&window, &due_unix_nano) in due.iter().rev() {

@@ -14,6 +14,7 @@ use oteld_types::Epoch;
 
 use crate::peers::compression::decompress;
 use crate::peers::envelope::refuse;
+use crate::storage::clock_lag::SlowestClock;
 use crate::storage::fence::{Fence, Verdict};
 
 /// Appends batches to the node's store, for both local and remote callers.
@@ -22,17 +23,19 @@ pub struct Appender {
     stages: Arc<Stages>,
     store: Store,
     fence: Arc<Fence>,
+    clock: Arc<SlowestClock>,
 }
 
 impl Appender {
-    pub fn new(stages: Arc<Stages>, store: Store, fence: Arc<Fence>) -> Self {
-        Appender { stages, store, fence }
+    pub fn new(stages: Arc<Stages>, store: Store, fence: Arc<Fence>, clock: Arc<SlowestClock>) -> Self {
+        Appender { stages, store, fence, clock }
     }
 
     /// Appends a batch. Returns once all rows that the reply acknowledges are durable on this node.
     pub async fn append(&self, request: AppendRequest) -> AppendReply {
         let _timer = self.stages.time(Stage::Append);
         let _in_flight = oteld_env::WriteInFlight::begin();
+        self.clock.read();
         let sequence = request.sequence;
         match self.try_append(request).await {
             Ok(parts) => AppendReply { sequence, refusal: None, parts },

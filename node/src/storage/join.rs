@@ -16,6 +16,7 @@ use crate::config::{Config, NodeConfig, ObjectStoreConfig};
 use crate::peers::connections::Peers;
 use crate::peers::selector::ReplicaSelector;
 use crate::storage::append::Appender;
+use crate::storage::clock_lag::SlowestClock;
 use crate::storage::drop_shards;
 use crate::storage::fence::Fence;
 use crate::storage::leaf::Leaf;
@@ -159,7 +160,8 @@ pub async fn join(
     env.tasks.spawn(stop.clone().run_until_cancelled_owned(following));
     let fence = Arc::new(Fence::open(env.tasks.clone(), store.clone(), cluster)?);
     store.start_tiering();
-    let appender = Appender::new(env.stages.clone(), store.clone(), fence.clone());
+    let clock = Arc::new(SlowestClock::new(env.clock.clone()));
+    let appender = Appender::new(env.stages.clone(), store.clone(), fence.clone(), clock.clone());
     let fetchers =
         Fetchers::start(env.clone(), store.clone(), fence.clone(), view.clone(), peers.clone(), stop.clone());
     let leaving = drop_shards::run(store.clone(), fence.clone());
@@ -177,7 +179,7 @@ pub async fn join(
             HEDGE_DELAY_MIN,
         )),
     };
-    let leaf = Leaf::new(env.clone(), barrier.clone());
+    let leaf = Leaf::new(env.clone(), barrier.clone(), clock);
     let snapshots = Snapshots::new(env.clone(), store.clone());
     Ok(StorageParts { store: store.clone(), fence, appender, fetchers, barrier, leaf, snapshots })
 }

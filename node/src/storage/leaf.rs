@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::peers::envelope::refuse;
+use crate::storage::clock_lag::SlowestClock;
 use crate::storage::leaf_progress::LeafProgress;
 use crate::storage::read_barrier::ReadBarrier;
 
@@ -28,6 +29,7 @@ use crate::storage::read_barrier::ReadBarrier;
 pub struct Leaf {
     env: Env,
     barrier: ReadBarrier,
+    clock: Arc<SlowestClock>,
     caches: Arc<LeafCaches>,
     /// Each [`Priority`] has its own, so that a query never waits for the scans of a noisy tenant or of a background job.
     query_permits: ScanPermits,
@@ -85,7 +87,7 @@ pub struct LeafResult {
 }
 
 impl Leaf {
-    pub fn new(env: Env, barrier: ReadBarrier) -> Self {
+    pub fn new(env: Env, barrier: ReadBarrier, clock: Arc<SlowestClock>) -> Self {
         let caches = Arc::new(LeafCaches::new(barrier.store.options().segment_cache_bytes_max as u64 / 2));
         let cores = env.tasks.parallelism();
         let permits = |scans_per_core| ScanPermits {
@@ -95,6 +97,7 @@ impl Leaf {
         Leaf {
             env,
             barrier,
+            clock,
             caches,
             query_permits: permits(QUERY_SCANS_PER_CORE),
             low_permits: permits(LOW_SCANS_PER_CORE),
@@ -115,6 +118,7 @@ impl Leaf {
     ) -> Result<LeafResult, Refusal> {
         progress.enter("read_barrier");
         let started = Instant::now();
+        let lag = self.clock.lag_behind(request.time_unix_nano);
         let deadline = started + Duration::from_millis(request.timeout_ms);
         let complete_by = match request.complete_ms_max {
             0 => deadline,
@@ -204,11 +208,14 @@ impl Leaf {
                     restriction.execute(&LeafCaches::default(), &LeafContext { scan, ..context }, query)
                 };
                 on_failure.run(|| {
-                    let answered = if may_lack {
+                    let mut answered = if may_lack {
                         execute_on_readable_data(&pin, &budget, answer)
                     } else {
                         answer(&pin, &budget)
                     };
+                    if let (Ok(reply), Some(lag)) = (&mut answered, lag) {
+                        lag.convert(reply);
+                    }
                     // The first failure cancels the other scans.
                     answered.and_then(|reply| Reply::new(reply, caller)).inspect_err(|_| on_failure.cancel())
                 })

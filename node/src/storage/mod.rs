@@ -6,6 +6,7 @@ mod quarantine;
 mod retention;
 pub mod service;
 pub mod fence;
+pub mod clock_lag;
 pub mod append;
 pub mod leaf;
 pub(crate) mod leaf_progress;

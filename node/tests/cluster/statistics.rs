@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::ctl::{flip_bit, segment_files, single_node};
-use crate::harness::Cluster;
+use crate::harness::{Cluster, Node};
+use crate::power::say;
 use crate::process::until;
 use crate::send::{Export, Front, Way, logs, metrics, now, spans};
 use crate::senders;
@@ -236,6 +237,27 @@ async fn disabled_and_frozen_fronts_own_no_statistics() {
     cluster.fronts[1].freeze();
     store_errors(cluster.front(1), "frozen").await;
     until_errors_are_counted(&cluster, 20.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_spans_count_although_the_storage_clocks_are_behind() {
+    let mut cluster = Cluster::prepare();
+    let controls = Vec::from_iter(cluster.storage.iter().map(Node::enable_faults));
+    for node in cluster.nodes_mut() {
+        node.configure("statistics: { interval: 1s }");
+        node.start();
+    }
+    cluster.all_ready().await;
+    for control in &controls {
+        assert!(say(control, r#"{"do":"clock","offset_ms":-1800000}"#).ok);
+    }
+    let front = cluster.front(1);
+    let start = (now() / HOUR - 9) * HOUR + MINUTE;
+    for spans in 1..=2_u32 {
+        front.store(&span("db", spans.into(), 1, start), Way::Grpc).await;
+        until_stored(front, &json!([["db", spans, 0, 0], ["user", "db", spans, 0]])).await;
+        until_span_count(front, spans.into()).await;
+    }
 }
 
 async fn check_jaeger_monitor(front: &Front, end_ms: u64) {

@@ -22,7 +22,7 @@ use oteld_cluster::state::Feature;
 use oteld_columnar::model::split::common_divisor;
 use oteld_columnar::model::{Resolution, Shard, Signal, Tenant};
 use oteld_columnar::scan::{QueryMemory, ScanBudget};
-use oteld_env::{Env, Priority, Stage, Stages, Tasks};
+use oteld_env::{Clock, Env, Priority, Stage, Stages, Tasks};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::traceql::ShardSample;
 use oteld_query::{Extent, LeafRequest, Limits, QueryError, QueryErrorKind};
@@ -50,6 +50,7 @@ const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 pub struct FanOut {
     stages: Arc<Stages>,
     tasks: Tasks,
+    clock: Clock,
     view: ClusterView,
     transport: Arc<dyn Transport>,
     selector: Arc<ReplicaSelector>,
@@ -94,6 +95,7 @@ impl FanOut {
         FanOut {
             stages: env.stages.clone(),
             tasks: env.tasks.clone(),
+            clock: env.clock.clone(),
             selector: Arc::new(selector),
             metric_reads: Arc::new(MetricReads::new(view.clone())),
             view,
@@ -220,6 +222,7 @@ impl FanOut {
             tombstone_revision_min,
             restriction,
             labels_tenant: *labels_tenant,
+            time_unix_nano: self.clock.now_unix_nanos(),
         })
     }
 }

@@ -39,7 +39,8 @@ const REVISION_EPOCH_UNIX_SECONDS: u64 = 1_577_836_800;
 /// The time that a lift takes from its beginning until fronts write the rows again, if all nodes respond.
 const LIFT_NANOS: u64 = 2 * SECOND_NANOS;
 
-/// A window is checked again until this long after its last write, which tolerates as much clock skew between nodes.
+/// A window is checked again until this long after its last write, which covers the delay of a request and the
+/// skew between fronts. Storage nodes convert their write times to the clock of the front that asks.
 pub const SETTLE_NANOS: u64 = 2 * Minute::NANOS;
 
 /// The time of a check in Unix seconds, followed by `STATE_BITS` bits of state. If a series has several points with one

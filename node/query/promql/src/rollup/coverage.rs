@@ -262,6 +262,11 @@ impl Coverage {
         self.deduplicated.range(day.windows()).map(|(_, time)| *time).max().unwrap_or(0)
     }
 
+    /// Converts these times to a clock that is ahead by `nanos`.
+    pub fn postpone_resends(&mut self, nanos: u64) {
+        self.deduplicated.values_mut().for_each(|time| *time = time.saturating_add(nanos));
+    }
+
     fn has_resent_points(&self, resolution: Resolution, window: Window) -> bool {
         self.has_raw(window)
             && self.deduplicated.get(&window) > self.built.get(&(resolution, Day::of(window)))
