@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use oteld_types::Window;
 use oteld_types::tombstone::{Deletion, Lift, Tombstone};
+use oteld_types::{Signal, Window};
 
 use super::ClusterState;
 use super::tenants::check_text;
@@ -89,6 +89,15 @@ impl ClusterState {
         let id = self.tombstones.version.revision + 1;
         self.unsettled.extend(unsettled.map(|times| (id, times)));
         Ok(self.push_tombstone(Tombstone { created_unix_nano, deletion, ..Tombstone::default() }))
+    }
+
+    /// Yields the event times of a tenant's rows that were deleted, but may still count in its service statistics.
+    pub fn unsettled_times<'a>(
+        &'a self,
+        tenant: &'a str,
+        signal: Signal,
+    ) -> impl Iterator<Item = &'a Range<u64>> {
+        self.tombstones.of_tenant(tenant, signal).filter_map(|of| self.unsettled.get(&of.id)).flatten()
     }
 
     /// Returns whether a deletion is a retention rule whose notice has not ended.
@@ -222,7 +231,7 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
-    use oteld_types::{ClusterId, Signal};
+    use oteld_types::ClusterId;
 
     use super::*;
     use crate::command::Command;

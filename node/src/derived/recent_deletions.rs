@@ -60,8 +60,7 @@ impl RecentDeletions {
     /// Returns the parts of a time range in which an unsettled deletion has removed rows. Only there do missing rows lower the
     /// statistics, because imported ones lack their rows too.
     pub(super) fn removed(&self, tenant: &Tenant, time_unix_nano: &Range<u64>) -> Vec<Range<u64>> {
-        let tombstones = self.state.tombstones.of_tenant(&tenant.0, self.signal);
-        let deleted = tombstones.filter_map(|of| self.state.unsettled.get(&of.id)).flatten();
+        let deleted = self.state.unsettled_times(&tenant.0, self.signal);
         deleted.map(|times| intersection(times, time_unix_nano)).filter(|times| !times.is_empty()).collect()
     }
 

@@ -154,6 +154,11 @@ pub trait LeafClient: Send + Sync {
         0
     }
 
+    /// Returns the event times of the deleted rows that a tenant's stored service statistics may still count.
+    fn deleted_times(&self, _tenant: &Tenant, _signal: Signal) -> Vec<Range<u64>> {
+        Vec::new()
+    }
+
     /// Returns the rollup settings of a tenant. By default, it has no rollups.
     fn rollup_policy(&self, _tenant: &Tenant) -> RollupPolicy {
         RollupPolicy::default()

@@ -552,6 +552,29 @@ async fn export_and_import_change_no_count() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn minute_with_fewer_spans_than_it_has_counted_keeps_its_counts() {
+    let dir = TempDir::new().unwrap();
+    let (_node, original) = single_node(&dir.path().join("original"), &["statistics.interval=1s"]).await;
+    let start = (now() / HOUR - 8) * HOUR;
+    let [retained, dropped, next, late] =
+        [(1, 0), (2, 0), (3, 1), (4, 1)].map(|(trace, minute)| span("db", trace, 1, start + minute * MINUTE));
+    for export in [&retained, &dropped, &next] {
+        original.store(export, Way::Grpc).await;
+    }
+    until_stored(&original, &json!([["db", 3, 0, 0], ["user", "db", 3, 0]])).await;
+    let backup = dir.path().join("backup").display().to_string();
+    original.expect_ctl(&format!("backup {backup}"), 0, &[]);
+
+    // No round of the job helps.
+    let (_node, front) = single_node(&dir.path().join("restored"), &["statistics.interval=0s"]).await;
+    front.expect_ctl(&format!("restore {backup} --signal metrics --no-settings"), 0, &[]);
+    for export in [&retained, &next, &late] {
+        front.store(export, Way::Grpc).await;
+    }
+    assert_eq!(statistics(&front).await.0, json!([["db", 4, 0, 0], ["user", "db", 4, 0]]));
+}
+
 /// Evaluates PromQL at a time in Unix nanoseconds, to six decimal places. Returns `None` if the result is empty.
 async fn value_at(front: &Front, query: &str, time: u64) -> Result<Option<f64>, Unexpected> {
     let time = (time / SECOND).to_string();

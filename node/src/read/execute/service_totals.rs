@@ -5,20 +5,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use oteld_cluster::state::Feature;
 use oteld_columnar::model::{Resolution, Signal, Tenant, Window};
 use oteld_columnar::scan::ScanBudget;
-use oteld_query::QueryError;
 use oteld_query::analysis::admission::AdmittedNames;
 use oteld_query::analysis::statistics::checkpoints::{CheckpointsRequest, due_times, inner_windows};
 use oteld_query::analysis::statistics::compute::ComputeRequest;
-use oteld_query::analysis::statistics::counts::Counts;
+use oteld_query::analysis::statistics::counts::{Counts, CountsRequest};
 use oteld_query::analysis::statistics::fingerprints::FingerprintsRequest;
+use oteld_query::analysis::statistics::revisions::{Losses, StoredPointsRequest};
 use oteld_query::analysis::statistics::series::StoredRequest;
 use oteld_query::analysis::statistics::summary::Summary;
 use oteld_query::analysis::statistics::{Aggregates, Minute, influencing};
 use oteld_query::promql::rollup::{CoverageRequest, Day, RollupPolicy};
 use oteld_query::versions::VersionsRequest;
-use oteld_query::{Merge, Request};
+use oteld_query::{Merge, QueryError, QueryErrorKind, Request};
 
 use super::statistics::compute;
 use super::{merge, run_merged};
@@ -26,6 +27,9 @@ use crate::read::leaf_client::{QueryOutcome, ReadState};
 use crate::tenancy::TenantView;
 
 const CALLS_BETWEEN_TENANTS: &str = "each tenant counts its own spans, so a call to a service of another tenant appears as a call to an external peer";
+
+/// The number of minutes that one request compares with their stored points, unless that exceeds a query limit.
+const COMPARED_MINUTES: usize = 30;
 
 /// A time range for which the tenants of a view have statistics.
 pub(crate) struct StatisticsRange<'a> {
@@ -159,8 +163,11 @@ impl Reader<'_> {
         found.value
     }
 
-    /// Returns the minutes of `time` whose stored aggregates do not cover their rows.
-    async fn outdated(&mut self, time: &Range<u64>) -> Result<BTreeSet<Minute>, QueryError> {
+    /// Returns the minutes of `time` whose stored aggregates do not cover their rows, and those that have lost aggregates.
+    async fn outdated(
+        &mut self,
+        time: &Range<u64>,
+    ) -> Result<(BTreeSet<Minute>, BTreeSet<Minute>), QueryError> {
         let signal = self.signal;
         let versions = self.query(VersionsRequest { signal, time_unix_nano: influencing(time) }).await?;
         let mut due = due_times(&versions);
@@ -189,17 +196,78 @@ impl Reader<'_> {
         }
         // The statistics outlive the rows that a retention rule deletes, as they do expired ones.
         outdated.retain(|minute| !checkpoints.before_deletion.contains(minute));
-        let mut without_rows = lost.difference(&outdated);
+        Ok((outdated, lost))
+    }
+
+    fn compute_request(&self, minutes: BTreeSet<Minute>, by_minute: bool) -> ComputeRequest {
+        let names = AdmittedNames::default();
+        ComputeRequest { signal: self.signal, minutes, by_minute, names, with_internal_roots: true }
+    }
+
+    /// Returns those of the outdated minutes that have stored points.
+    async fn stored_among(&mut self, outdated: &BTreeSet<Minute>) -> Result<Vec<Minute>, QueryError> {
+        let is_comparable =
+            !self.view.is_restricted() && self.state.leaf_client.supports(Feature::StatisticsRevisions);
+        if outdated.is_empty() || !is_comparable {
+            return Ok(Vec::new());
+        }
+        let request = CountsRequest::covering(self.signal, outdated.iter().copied());
+        let counts = self.query(request).await?;
+        Ok(outdated.iter().copied().filter(|minute| counts.get(*minute) > 0).collect())
+    }
+
+    /// Computes outdated minutes that have stored points. As in the job, a minute that has fewer rows than it has counted keeps
+    /// its points, as after a restore of sampled traces. Returns these minutes, and the totals of the others.
+    async fn recompute(&mut self, stored: &[Minute]) -> Result<(BTreeSet<Minute>, Aggregates), QueryError> {
+        let signal = self.signal;
+        let losses = Losses {
+            deleted: self.state.leaf_client.deleted_times(self.tenant, signal),
+            ..Losses::default()
+        };
+        let budget = self.state.leaf_client.budget(&self.view);
+        let mut kept = BTreeSet::new();
+        let mut totals = Aggregates::default();
+        let mut chunks = Vec::new();
+        for of_window in stored.chunk_by(|a, b| a.window() == b.window()) {
+            chunks.extend(of_window.chunks(COMPARED_MINUTES));
+        }
+        while let Some(chunk) = chunks.pop() {
+            let minutes = BTreeSet::from_iter(chunk.iter().copied());
+            let request = StoredPointsRequest { signal, minutes: minutes.clone() };
+            let both = async {
+                let points = run_merged(self.state, &self.view, request).await?;
+                let computed = compute(self.state, &self.view, self.compute_request(minutes, true)).await?;
+                Ok::<_, QueryError>((points, computed))
+            };
+            let (points, computed) = match both.await {
+                Err(error) if error.kind == QueryErrorKind::Limit && chunk.len() > 1 => {
+                    chunks.extend(chunk.chunks(chunk.len().div_ceil(2)));
+                    continue;
+                }
+                both => both?,
+            };
+            self.totals.warnings.extend(points.incomplete.into_iter().chain(computed.incomplete));
+            kept.extend(points.value.kept_minutes(&computed.value, &losses));
+            let charged_bytes = totals.memory_bytes();
+            totals.add_to_totals(computed.value, &kept);
+            budget.reserve(totals.memory_bytes().saturating_sub(charged_bytes))?;
+        }
+        self.totals.budgets.push(budget);
+        Ok((kept, totals))
+    }
+
+    /// Warns of the minutes that have lost aggregates, and are not computed from their rows.
+    fn report_losses(&mut self, lost: &BTreeSet<Minute>, scanned: &BTreeSet<Minute>) {
+        let mut without_rows = lost.difference(scanned);
         if let Some(first) = without_rows.next() {
             self.totals.warnings.push(format!(
                 "counts may be too low: the stored statistics of {} minutes from {} on are incomplete, and no {} remain to \
                  compute them again",
                 1 + without_rows.count(),
                 humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(first.start_unix_nano())),
-                signal.name(),
+                self.signal.name(),
             ));
         }
-        Ok(outdated)
     }
 
     /// Returns the totals of `time`, which must consist of whole minutes, and the number of minutes that were scanned.
@@ -213,9 +281,14 @@ impl Reader<'_> {
                 signal.name()
             ));
         }
-        let outdated = self.outdated(time).await?;
-        let mut minutes = Minute::of(time.start)..Minute::of(time.end);
+        let (mut outdated, lost) = self.outdated(time).await?;
         let scanned = outdated.len();
+        let stored = self.stored_among(&outdated).await?;
+        let (kept, recomputed) = self.recompute(&stored).await?;
+        outdated.retain(|minute| !kept.contains(minute));
+        self.report_losses(&lost, &outdated);
+
+        let mut minutes = Minute::of(time.start)..Minute::of(time.end);
         let rolled_up = self.expired.map(|Expired { resolution, end }| {
             // Minutes whose aggregates have expired before their rows are scanned instead.
             let first_scanned =
@@ -238,16 +311,10 @@ impl Reader<'_> {
             })
             .await?
             .0;
-        if scanned > 0 {
-            let names = AdmittedNames::default();
-            let request = ComputeRequest {
-                signal,
-                minutes: outdated,
-                by_minute: false,
-                names,
-                with_internal_roots: true,
-            };
-            let computed = compute(self.state, &self.view, request).await?;
+        totals.merge(recomputed);
+        outdated.retain(|minute| stored.binary_search(minute).is_err());
+        if !outdated.is_empty() {
+            let computed = compute(self.state, &self.view, self.compute_request(outdated, false)).await?;
             totals.merge(self.keep(computed));
         }
         Ok((totals, scanned))

@@ -261,6 +261,10 @@ impl LeafClient for FanOut {
         self.view.state().storage_floor(&tenant.0, signal)
     }
 
+    fn deleted_times(&self, tenant: &Tenant, signal: Signal) -> Vec<Range<u64>> {
+        self.view.state().unsettled_times(&tenant.0, signal).cloned().collect()
+    }
+
     fn rollup_policy(&self, tenant: &Tenant) -> RollupPolicy {
         let tenant = &*tenant.0;
         let state = self.view.state();

@@ -32,7 +32,7 @@ pub struct CountsRequest {
 
 impl CountsRequest {
     /// Creates a request that covers the sorted `minutes`.
-    pub(super) fn covering(signal: Signal, minutes: impl Iterator<Item = Minute>) -> Self {
+    pub fn covering(signal: Signal, minutes: impl Iterator<Item = Minute>) -> Self {
         let windows = minutes.chunk_by(|minute| minute.window());
         let bounds = windows.into_iter().filter_map(|(_, minutes)| minutes.minmax().into_option());
         CountsRequest { signal, ranges: bounds.map(|(first, last)| first..Minute(last.0 + 1)).collect() }

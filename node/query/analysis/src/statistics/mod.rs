@@ -26,7 +26,7 @@ mod graph_tests;
 #[cfg(test)]
 mod revision_tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use oteld_columnar::model::Window;
@@ -142,6 +142,17 @@ impl Aggregates {
             key.memory_bytes() + minutes.values().map(Distribution::memory_bytes).sum::<usize>()
         };
         self.0.iter().map(of_key).sum()
+    }
+
+    /// Adds the minutes of `other` that are not in `except` to these totals.
+    pub fn add_to_totals(&mut self, other: Aggregates, except: &BTreeSet<Minute>) {
+        for (key, mut minutes) in other.0 {
+            minutes.retain(|minute, _| !except.contains(minute));
+            if !minutes.is_empty() {
+                let total = self.0.entry(key).or_default().entry(Minute::default()).or_default();
+                minutes.values().for_each(|more| total.add(more));
+            }
+        }
     }
 }
 

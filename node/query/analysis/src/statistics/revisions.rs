@@ -202,6 +202,12 @@ impl StoredPoints {
         Update { aggregates, result: self }
     }
 
+    /// Returns the minutes that keep these points, because they count more rows than `computed` and no deletion explains that.
+    pub fn kept_minutes(&self, computed: &Aggregates, losses: &Losses) -> BTreeSet<Minute> {
+        let replaced = self.replaced(computed, losses).into_iter();
+        replaced.filter(|(_, points)| matches!(points, Replaced::Nothing)).map(|(minute, _)| minute).collect()
+    }
+
     /// Decides for each minute that has points which of them `computed` replaces.
     fn replaced(&self, Aggregates(computed): &Aggregates, losses: &Losses) -> BTreeMap<Minute, Replaced> {
         let mut minutes = BTreeSet::new();
