@@ -7,6 +7,25 @@ use crate::plan::{exists, place_new, without_majority};
 use crate::shard_map::Member;
 use crate::state::ClusterState;
 
+/// Name of the cluster setting that counts how often an operator gave up lost objects.
+pub const FORGOTTEN_OBJECTS: &str = "storage.forgotten_objects";
+
+fn forgotten_count(state: &ClusterState) -> usize {
+    state.options.get(FORGOTTEN_OBJECTS).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the command that records that the stores have forgotten lost objects.
+pub fn record_forgotten(state: &ClusterState) -> Command {
+    let expect = state.options.get(FORGOTTEN_OBJECTS).cloned();
+    let to = Some(forgotten_count(state).wrapping_add(1).to_string());
+    Command::SetSetting { name: FORGOTTEN_OBJECTS.to_owned(), expect, to }
+}
+
+/// Returns the number of losses of shards and objects that the cluster has accepted. After each, derived data must be verified.
+pub fn accepted_losses(state: &ClusterState) -> usize {
+    state.losses.len().wrapping_add(forgotten_count(state))
+}
+
 /// A shard that permanently lost its quorum. Recovery requires an operator to accept data loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostShard {

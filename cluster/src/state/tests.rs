@@ -242,6 +242,15 @@ fn a_directory_keeps_its_member_id() {
     assert_eq!(state.apply(13, allocate(1)), Ok(Applied::Meta(MetaId(4))));
 }
 
+#[test]
+fn forgotten_objects_count_as_accepted_losses() {
+    let mut state = formed(1, 1);
+    for count in 1..=2 {
+        state.apply(state.changed_at + 1, crate::loss::record_forgotten(&state)).unwrap();
+        assert_eq!(crate::loss::accepted_losses(&state), count);
+    }
+}
+
 const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 /// The tests' current time in Unix nanoseconds, in the middle of a two-hour time window.
 const NOW: u64 = 10_001 * HOUR_NANOS;

@@ -9,6 +9,7 @@ use oteld_api::admin::objects::{
     ForgetObjects, ObjectInventory, ObjectState, TieredObject, UnreferencedObject, VerifiedObject,
     VerifyObject,
 };
+use oteld_cluster::loss::record_forgotten;
 use oteld_cluster::state::{ClusterState, Node, NodeState};
 use oteld_env::Object;
 use oteld_rpc::node::ObjectRepairRequest;
@@ -77,6 +78,8 @@ impl Gatherer {
         for node in references.keys() {
             self.repair::<()>(&state, &state.nodes[node], Action::Forget, request.names.clone()).await?;
         }
+        // This makes the jobs rebuild lost statistics and rollups. Without the meta group, a restart of the fronts does.
+        _ = self.update(|state| Ok((record_forgotten(state), ()))).await;
         let rows: u64 = objects.iter().map(|object| object.rows).sum();
         Ok(ChangeResponse { message: format!("forgot {} objects with {rows} rows", objects.len()) })
     }

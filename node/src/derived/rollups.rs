@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oteld_cluster::command::Command;
 use oteld_cluster::handle::MetaHandle;
+use oteld_cluster::loss::accepted_losses;
 use oteld_columnar::model::{Resolution, Rows, Shard, Signal, Tenant, Window};
 use oteld_query::Merge;
 use oteld_query::promql::rollup::{
@@ -155,7 +156,7 @@ impl PeriodicJob for RollupWriter {
         let listing = self.data.tenants(Signal::Metrics).await?;
         let mut outcome = self.expire_raw_points(share, &listing).await;
         let share_version = share.version();
-        let losses = self.view.state().losses.len();
+        let losses = accepted_losses(&self.view.state());
         let first_unfinished = Day::first_unfinished(listing.listed_unix_nano);
         let turns = progress.round(listing, ROUND_BUDGET, |name| {
             let policy = self.data.read.leaf_client.rollup_policy(&Tenant::new(name));

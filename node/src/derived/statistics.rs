@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use oteld_cluster::loss::accepted_losses;
 use oteld_cluster::state::Feature;
 use oteld_columnar::model::{MetricRow, Rows, Signal, Tenant, Window};
 use oteld_columnar::scan::SourceVersion;
@@ -136,7 +137,7 @@ impl PeriodicJob for StatisticsWriter {
     }
 
     async fn round(&self, share: &Share, progress: &mut Self::Progress) -> Result<(), QueryError> {
-        let losses = self.view.state().losses.len();
+        let losses = accepted_losses(&self.view.state());
         if losses != progress.losses {
             *progress = Progress { losses, ..Progress::default() };
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use oteld_api::admin::settings::Setting;
+use oteld_cluster::loss::FORGOTTEN_OBJECTS;
 use oteld_cluster::rebalance;
 use oteld_cluster::retention::CONFIRMED_TIME;
 use oteld_cluster::state::{
@@ -26,7 +27,8 @@ pub(super) const RESTORED_PREFIX: &str = "restored.";
 
 /// Returns whether a named setting is exported as a [`Setting::Named`]. A new one is, unless it is listed here.
 pub(super) fn is_portable(name: &str) -> bool {
-    let of_this_cluster = [REPLICATION_FACTOR, rebalance::SETTING, CONFIRMED_TIME, LAST_BACKUP_SETTING];
+    let of_this_cluster =
+        [REPLICATION_FACTOR, rebalance::SETTING, CONFIRMED_TIME, FORGOTTEN_OBJECTS, LAST_BACKUP_SETTING];
     !of_this_cluster.contains(&name)
         && !name.starts_with(RESTORED_PREFIX)
         && !name.starts_with(ANCESTOR_PREFIX)
