@@ -6,6 +6,7 @@
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,11 +66,19 @@ impl CacheMiss {
     }
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(super) struct CachedList {
     pub(super) definition: Arc<Definition>,
     tenant: Tenant,
     series: Box<[CachedSeries]>,
+    /// One per series; see [`SeriesRef::mark`].
+    marks: Box<[AtomicU8]>,
+}
+
+impl PartialEq for CachedList {
+    fn eq(&self, other: &Self) -> bool {
+        self.definition == other.definition && self.tenant == other.tenant && self.series == other.series
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -113,6 +122,28 @@ impl SeriesRef {
             Reference::Decoded(series, _) => series.id.0 as u64,
             Reference::Cached(list, position) => list.series[*position as usize].short_id,
         }
+    }
+
+    /// Returns the series, unless it is cached.
+    #[inline]
+    pub fn as_decoded(&self) -> Option<&Series> {
+        match &self.0 {
+            Reference::Decoded(series, _) => Some(series),
+            Reference::Cached(..) => None,
+        }
+    }
+
+    /// Gives a cached series a `mark`, and returns whether it had that mark already. Its first mark is 0. This lets a caller
+    /// skip the series that it has handled recently, without a lookup.
+    #[inline]
+    pub fn mark(&self, mark: u8) -> bool {
+        let Reference::Cached(list, position) = &self.0 else { return false };
+        let current = &list.marks[*position as usize];
+        let is_marked = current.load(Ordering::Relaxed) == mark;
+        if !is_marked {
+            current.store(mark, Ordering::Relaxed);
+        }
+        is_marked
     }
 }
 
@@ -171,7 +202,7 @@ impl State {
         let first = (self.lists.len() as u32) << POSITION_BITS;
         self.lists.push(list.clone());
         self.bytes += LIST_OVERHEAD_BYTES + list.definition.bytes.len();
-        self.bytes += size_of_val(&*list.series) + HANDLE_BYTES * list.len();
+        self.bytes += size_of_val(&*list.series) + size_of_val(&*list.marks) + HANDLE_BYTES * list.len();
         for (position, CachedSeries { fingerprint, .. }) in (0..).zip(&list.series) {
             // A concurrent request may have defined the same series.
             if self.find(&list.tenant, *fingerprint).is_none() {
@@ -284,7 +315,8 @@ fn build_list(
         }));
     }
     let definition = Arc::new(Definition::new(Kind::SeriesList, Bytes::from(table.into_list().encode())));
-    (Arc::new(CachedList { definition, tenant: tenant.clone(), series: series.into() }), positions)
+    let marks = series.iter().map(|_| AtomicU8::new(0)).collect();
+    (Arc::new(CachedList { definition, tenant: tenant.clone(), series: series.into(), marks }), positions)
 }
 
 /// Looks up the series of one request.
