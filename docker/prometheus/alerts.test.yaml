@@ -194,6 +194,8 @@ tests:
         values: 0x60
       - series: oteld_tenant_discarded_requests_total{job="oteld", instance="a", reason="series_limit"}
         values: 0+1x60
+      - series: oteld_tenant_explosion{job="oteld", instance="a", tenant="shop", label="request_id"}
+        values: 1x60
       - series: oteld_admit_memory_bytes{job="oteld", instance="a"}
         values: 81x60
       - series: oteld_admit_memory_limit_bytes{job="oteld", instance="a"}
@@ -206,6 +208,7 @@ tests:
           - { labels: '{alertname="OteldWritesInvalid"}', value: 1 }
           - { labels: '{alertname="OteldItemsRejected"}', value: 1 }
           - { labels: '{alertname="OteldTenantAtLimit"}', value: 1 }
+          - { labels: '{alertname="OteldCardinalityExplosion"}', value: 1 }
           - { labels: '{alertname="OteldIngestMemoryHigh", instance="a"}', value: 1 }
 
   - name: Only the slow disk is named

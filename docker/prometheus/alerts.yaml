@@ -146,11 +146,20 @@ groups:
           runbook_url: docs/runbooks/failing-writes.md#invalid-requests-and-rejected-items
       - alert: OteldTenantAtLimit
         expr: |
-          sum by (job, tenant) (rate(oteld_tenant_discarded_requests_total{reason=~"rate_limit|series_limit"}[5m])) > 0
+          sum by (job, tenant) (rate(oteld_tenant_discarded_requests_total{reason=~"rate_limit|series_limit|resource_limit"}[5m])) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: Tenant {{ $labels.tenant }} of {{ $labels.job }} exceeds its rate or series limit.
+          summary: Tenant {{ $labels.tenant }} of {{ $labels.job }} exceeds a limit on its writes.
+          runbook_url: docs/runbooks/failing-writes.md#refused-requests
+      - alert: OteldCardinalityExplosion
+        expr: max without (instance) (oteld_tenant_explosion) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            Cluster {{ $labels.job }} rejects new {{ $labels.kind }} of tenant {{ $labels.tenant }}:
+            {{ $labels.sender }} {{ $labels.metric }}{{ with $labels.label }} has too many values of the label {{ . }}{{ end }}.
           runbook_url: docs/runbooks/failing-writes.md#refused-requests
       - alert: OteldIngestMemoryHigh
         expr: |

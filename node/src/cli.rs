@@ -202,6 +202,7 @@ async fn run(
     let mut config = load_config(&env, options)?;
     let telemetry = telemetry::start(&env, &config, &config.node.name, "info")?;
     let (bytes, lowered) = config.share_memory(machine::memory_bytes());
+    config.node.memory_bytes_max = bytes;
     if !lowered.is_empty() {
         info!(bytes, lowered = lowered.join(", "), "lowered memory limits to fit the node's memory");
     }

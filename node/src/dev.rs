@@ -144,7 +144,7 @@ pub async fn run(
     let mut configs = configs(&options, node_count(&env, &options)?);
     // The nodes share one process, so divide the memory among them.
     let memory = machine::memory_bytes() / configs.len().max(1) as u64;
-    configs.iter_mut().for_each(|config| drop(config.share_memory(memory)));
+    configs.iter_mut().for_each(|config| config.node.memory_bytes_max = config.share_memory(memory).0);
     configs.iter().try_for_each(Config::check).map_err(|error| match error {
         ConfigError::Unprotected { address, .. } => DevError::Unprotected { address },
         error => DevError::Config(error),

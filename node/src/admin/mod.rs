@@ -7,6 +7,7 @@ mod objects;
 mod membership;
 pub mod outliers;
 mod widths;
+mod explosions;
 mod zones;
 pub(crate) mod forecast;
 mod orphans;

@@ -12,7 +12,7 @@ use oteld_cluster::shard_map::{Member, ShardConfig};
 use oteld_cluster::state::{self, ClusterState, ShardEntry};
 use oteld_types::{NodeId, ReplicaId, Shard, Signal};
 
-use super::{backlogs, forecast, membership, outliers, widths, zones};
+use super::{backlogs, explosions, forecast, membership, outliers, widths, zones};
 use crate::peers::failure_detector::{self, Unreachable};
 use crate::peers::own_status::OwnStatus;
 
@@ -98,6 +98,7 @@ pub fn cluster_status(gathered: &ClusterReport) -> ClusterStatus {
             zones::notes(gathered),
             disk_notes(&nodes),
             widths::notes(gathered),
+            explosions::notes(gathered),
         ]
         .concat(),
         meta: gathered.meta.clone(),

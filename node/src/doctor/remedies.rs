@@ -167,8 +167,12 @@ pub(super) fn of_rejection(reason: &str, signal: &str, last_hop: LastHop) -> Opt
              retrying."
         }
         ("series_limit", ..) => {
-            "Find the label with too many values with `otelctl cardinality`, and drop it in a view. Or raise the limit \
-             with `otelctl tenant set --active-series`."
+            "Drop the label with too many values in a view; the error or `otelctl cardinality` names it. If the series are \
+             needed, add memory, or raise the limit with `otelctl tenant set --active-series`."
+        }
+        ("resource_limit", ..) => {
+            "A resource describes a process, so move the attribute with too many values to the spans or log records. If the \
+             resources are needed, add memory, or raise the limit with `otelctl tenant set --active-series`."
         }
         ("out_of_range", ..) => {
             "Send timestamps in nanoseconds, and synchronize the host's clock: `timedatectl set-ntp true`. To accept old \

@@ -80,6 +80,12 @@ pub struct OwnStatus {
     pub tenants: BTreeMap<String, TenantUsage>,
     /// The writes that this front rejected or deduplicated, by tenant.
     pub discards: BTreeMap<String, Vec<DiscardCount>>,
+    /// The node's memory budget; 0 if it is unknown.
+    pub memory_budget_bytes: u64,
+    /// The series and resources that this front counts towards the default limits.
+    pub active: ActiveSummary,
+    /// The senders whose new series or resources this front has refused recently.
+    pub explosions: Vec<Explosion>,
     /// The storage nodes that keep stalling this node's queries or read barriers.
     pub slow_nodes: BTreeSet<NodeId>,
     /// The node's wall clock when it completed this status.
@@ -90,6 +96,43 @@ impl OwnStatus {
     /// Returns whether the store may lack acknowledged rows of `shard`.
     pub fn is_lagging(&self, shard: Shard) -> bool {
         self.catching_up && (self.lagging_shards.is_empty() || self.lagging_shards.contains(&shard))
+    }
+}
+
+/// A sketch of a front's active series and resources, from which another front estimates their union with its own.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ActiveSummary {
+    /// The front tracks one series or resource in this many; 0 if it tracks none.
+    pub weight: u64,
+    /// The HyperLogLog registers of the series, and those of the resources.
+    pub registers: [Vec<u8>; 2],
+}
+
+/// A metric, a service or a whole tenant whose new series or resources are refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Explosion {
+    pub tenant: String,
+    pub signal: String,
+    /// `series` or `resources`.
+    pub kind: String,
+    pub service: Option<String>,
+    pub metric: Option<String>,
+    /// The label or attribute with the most values, if it has many.
+    pub label: Option<String>,
+}
+
+impl Explosion {
+    /// Returns a clause such as "label id of metric requests of service shop has too many values".
+    pub fn cause(&self) -> String {
+        let names = [("label", &self.label), ("metric", &self.metric), ("service", &self.service)];
+        let names = names.iter().filter_map(|(what, name)| Some(format!("{what} {}", name.as_ref()?)));
+        match Vec::from_iter(names).join(" of ") {
+            subject if subject.is_empty() => "the tenant has no room for more".to_owned(),
+            subject if self.label.is_none() => format!("{subject} has no room for more"),
+            subject => format!("{subject} has too many values"),
+        }
     }
 }
 

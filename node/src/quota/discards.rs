@@ -50,6 +50,7 @@ pub enum DiscardReason {
     /// A deletion request or a retention rule selects the items.
     Deleted,
     SeriesLimit,
+    ResourceLimit,
     /// The items were stored before, and are acknowledged again.
     Duplicate,
 }
@@ -71,6 +72,7 @@ impl DiscardReason {
             Self::Expired => "expired",
             Self::Deleted => "deleted",
             Self::SeriesLimit => "series_limit",
+            Self::ResourceLimit => "resource_limit",
             Self::Duplicate => "duplicate",
         }
     }
@@ -245,7 +247,7 @@ impl Entry {
 }
 
 /// Truncates a client's text, and replaces its control characters, which could forge log lines or control a terminal.
-fn printable(text: &str, bytes_max: usize) -> String {
+pub(super) fn printable(text: &str, bytes_max: usize) -> String {
     let kept = text[..text.floor_char_boundary(bytes_max)].replace(char::is_control, " ");
     if text.len() > bytes_max { kept + "..." } else { kept }
 }

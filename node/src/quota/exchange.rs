@@ -13,6 +13,7 @@ use oteld_env::Tasks;
 use tokio::time::{sleep, timeout};
 
 use super::Tenants;
+use super::cardinality::SWEEP_INTERVAL;
 use crate::peers::connections::Peers;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,14 +24,23 @@ type FrontUsage = BTreeMap<String, TenantUsage>;
 impl Tenants {
     /// Exchanges usage with the other fronts and discards idle state, until it is cancelled.
     pub async fn run(self: Arc<Self>, own_name: String, peers: Peers, tasks: Tasks) {
-        let expire = async {
-            loop {
-                sleep(Duration::from_mins(1)).await;
-                let tenants = self.clone();
-                tasks.blocking(move || tenants.expire()).await;
+        let repeat = |interval: Duration, work: fn(&Tenants)| {
+            let tenants = self.clone();
+            let tasks = tasks.clone();
+            async move {
+                loop {
+                    sleep(interval).await;
+                    let tenants = tenants.clone();
+                    tasks.blocking(move || work(&tenants)).await;
+                }
             }
         };
-        tokio::join!(expire, self.exchange(&own_name, &peers));
+        tokio::join!(
+            repeat(Duration::from_mins(1), Tenants::expire),
+            repeat(SWEEP_INTERVAL, Tenants::sweep),
+            self.exchange(&own_name, &peers),
+            self.survey(&own_name, &peers),
+        );
     }
 
     async fn exchange(&self, own_name: &str, peers: &Peers) {

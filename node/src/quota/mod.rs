@@ -1,7 +1,7 @@
 //! A front's state of each tenant: usage, limits and isolation (`docs/design/security.md`).
 
 mod rate;
-mod series;
+mod cardinality;
 mod fair_queue;
 mod isolation;
 mod classifier;
@@ -21,14 +21,15 @@ use oteld_types::policy::{HashKey, Quota, RedactionRules, Redactor};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use self::cardinality::{ActiveSets, Cardinality};
+pub use self::cardinality::{DefaultLimit, Excess, NodeMemory};
 use self::classifier::Classifier;
 use self::discards::DiscardTable;
 pub use self::discards::{Discard, DiscardReason};
 pub(crate) use self::fair_queue::{FairQueue, Permit};
 use self::isolation::{InFlight, Lane};
 use self::rate::RateLimiter;
-use self::series::ActiveSeries;
-pub use self::writes::{ExcessPoints, Throttled, WritePermit};
+pub use self::writes::{Throttled, WritePermit};
 use crate::lease::Lease;
 
 /// Limit on the tenants with a state of their own. Further tenants without a policy share one, because clients can invent
@@ -53,6 +54,8 @@ pub struct QuotaOptions {
     pub pacing_interval: Duration,
     /// No tenant is paced for the sake of oteld's own telemetry.
     pub telemetry_tenant: String,
+    /// Bounds the tracking of active series and resources.
+    pub memory: NodeMemory,
 }
 
 impl Default for QuotaOptions {
@@ -61,6 +64,7 @@ impl Default for QuotaOptions {
         let pacing_interval = Duration::from_millis(25);
         QuotaOptions {
             telemetry_tenant: String::new(),
+            memory: NodeMemory::default(),
             cores: 2,
             queries_max: 32,
             waiting_bytes_max: 64 << 20,
@@ -79,6 +83,7 @@ pub struct Tenants {
     states: Mutex<BTreeMap<Tenant, Arc<TenantState>>>,
     classifier: Mutex<Classifier>,
     discards: Mutex<DiscardTable>,
+    cardinality: Cardinality,
     queries: FairQueue<Tenant>,
     waiting_bytes: Semaphore,
 }
@@ -91,7 +96,7 @@ struct TenantState {
     is_classified: bool,
     usage: Mutex<TenantUsage>,
     rate: Mutex<RateLimiter>,
-    series: Mutex<ActiveSeries>,
+    series: Mutex<ActiveSets>,
     writes: Lane,
     queries: Lane,
     waiting_bytes: Semaphore,
@@ -110,9 +115,20 @@ impl Tenants {
         let states = Mutex::default();
         let classifier = Mutex::default();
         let discards = Mutex::default();
+        let cardinality = Cardinality::new(options.memory);
         let queries = FairQueue::new(options.queries_max);
         let waiting_bytes = Semaphore::new(3 * options.waiting_bytes_max);
-        Tenants { metadata, lease: None, options, states, classifier, discards, queries, waiting_bytes }
+        Tenants {
+            metadata,
+            lease: None,
+            options,
+            states,
+            classifier,
+            discards,
+            cardinality,
+            queries,
+            waiting_bytes,
+        }
     }
 
     /// Admits writes only while `lease` confirms the metadata.
@@ -191,20 +207,12 @@ impl Tenants {
         in_flight
     }
 
-    /// Discards idle tenants and series. Blocks.
+    /// Discards idle tenants. Blocks.
     fn expire(&self) {
         self.states
             .lock()
             .retain(|_, state| Arc::strong_count(state) > 1 || state.idle_time() < IDLE_TIMEOUT);
         let states = self.all();
         self.discards.lock().expire(|tenant| states.contains_key(tenant));
-        for (tenant, state) in states {
-            let mut series = state.series.lock();
-            match self.quota(&tenant.0).active_series {
-                Some(_) => series.next_minute(),
-                None => *series = ActiveSeries::default(),
-            }
-            state.usage.lock().active_series = series.len();
-        }
     }
 }

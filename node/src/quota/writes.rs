@@ -1,17 +1,15 @@
-//! Admits writes: delays them to the tenant's rate, and rejects new series beyond its limit.
+//! Admits writes: delays them to the tenant's rate.
 //!
 //! A request waits after its body has arrived. On HTTP/2, an unread body would block the other requests of its connection.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use oteld_columnar::batch::SeriesRef;
-use oteld_columnar::model::{MetricRow, Tenant};
+use oteld_columnar::model::Tenant;
 use oteld_types::policy::{Quota, Redactor};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout_at};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::rate::Cost;
 use super::{Discard, DiscardReason, TenantState, Tenants};
@@ -29,7 +27,6 @@ pub struct Throttled(pub(super) String);
 /// The policies of an admitted write. They stay the same if its body is decoded again.
 pub struct WritePermit {
     state: Arc<TenantState>,
-    quota: Quota,
     pub redactor: Option<Arc<Redactor>>,
     body_bytes: usize,
     /// The cost that the rate limiter has been charged.
@@ -57,13 +54,8 @@ impl Tenants {
             rate.charge(estimate);
             (estimate, delay)
         };
-        let mut permit = WritePermit {
-            state: state.clone(),
-            quota,
-            redactor: None,
-            body_bytes,
-            charged: Mutex::new(estimate),
-        };
+        let mut permit =
+            WritePermit { state: state.clone(), redactor: None, body_bytes, charged: Mutex::new(estimate) };
         let mut slot = None;
         if !delay.is_zero() || state.writes.is_noisy() {
             let refuse = || {
@@ -155,37 +147,6 @@ impl WritePermit {
         usage.received_items += items;
         usage.received_bytes += bytes as u64;
     }
-
-    /// Removes the points of new series beyond the tenant's limit, and returns them if there are any.
-    pub fn limit_series(&self, rows: &mut Vec<MetricRow<SeriesRef>>) -> Option<ExcessPoints> {
-        let limit = self.quota.active_series?;
-        let mut active = self.state.series.lock();
-        let mut first = None;
-        let mut points = 0;
-        let mut hash = 0;
-        for row in rows.extract_if(.., |row| !active.admit(row.series.short_id(), limit)) {
-            (points, hash) = (points + 1, xxh3_64_with_seed(&row.series.short_id().to_le_bytes(), hash));
-            first.get_or_insert(row);
-        }
-        self.state.usage.lock().active_series = active.len();
-        first.map(|first| {
-            let remedy = "see `otelctl cardinality`, or raise it with `otelctl tenant set --active-series`";
-            let message = format!(
-                "{points} rejected: new series beyond the tenant's limit of {limit} active series; {remedy}"
-            );
-            ExcessPoints { points, first, hash, message }
-        })
-    }
-}
-
-/// The points of a request that exceed the tenant's series limit.
-pub struct ExcessPoints {
-    pub points: u64,
-    pub first: MetricRow<SeriesRef>,
-    /// A hash of their series.
-    pub hash: u64,
-    /// The explanation for the client.
-    pub message: String,
 }
 
 impl Drop for WritePermit {

@@ -19,7 +19,7 @@ use crate::alerting::Alerting;
 use crate::alerting::ruler::{self, Ruler};
 use crate::auth::AuditLog;
 use crate::cluster_view::ClusterView;
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, Role};
 use crate::deletion::{Deletions, LateSearches, evict_deleted_series};
 use crate::derived::DataAccess;
 use crate::derived::rollups::{RollupCounters, RollupWriter};
@@ -30,7 +30,7 @@ use crate::jobs::ownership::LocalFront;
 use crate::jobs::periodic::{JobRunner, PeriodicJob};
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::peers::selector::ReplicaSelector;
-use crate::quota::{QuotaOptions, Tenants};
+use crate::quota::{NodeMemory, QuotaOptions, Tenants};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
@@ -282,5 +282,9 @@ fn quota_options(env: &Env, config: &Config) -> QuotaOptions {
         write_wait_max: config.ingest.timeout / 2,
         telemetry_tenant: config.telemetry.tenant.clone(),
         pacing_interval: config.tenants.pacing_interval,
+        memory: NodeMemory {
+            budget_bytes: config.node.memory_bytes_max,
+            has_storage: config.has(Role::Storage),
+        },
     }
 }

@@ -273,6 +273,13 @@ impl Inner {
             security_warnings: self.security.warnings(),
             tenants: self.front.as_ref().map(|front| front.receive.tenants.usage()).unwrap_or_default(),
             discards: self.front.as_ref().map(|front| front.receive.tenants.discards()).unwrap_or_default(),
+            memory_budget_bytes: self.config.node.memory_bytes_max,
+            active: self
+                .front
+                .as_ref()
+                .map(|front| front.receive.tenants.active_summary())
+                .unwrap_or_default(),
+            explosions: self.front.iter().flat_map(|front| front.receive.tenants.explosions()).collect(),
             slow_nodes: selectors.flat_map(|selector| selector.slow_nodes()).collect(),
             time_unix_nano: self.env.clock.now_unix_nanos(),
         }

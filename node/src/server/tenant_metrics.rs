@@ -3,7 +3,8 @@
 use oteld_api::admin::access::{DiscardCount, TenantUsage};
 use oteld_columnar::model::{Signal, Tenant};
 
-use crate::quota::{DiscardReason, Tenants};
+use crate::peers::own_status::Explosion;
+use crate::quota::{DefaultLimit, DiscardReason, Tenants};
 use crate::telemetry::metrics::Metric;
 
 pub(super) fn append(tenants: &Tenants, metrics: &mut Vec<Metric>) {
@@ -15,7 +16,7 @@ pub(super) fn append(tenants: &Tenants, metrics: &mut Vec<Metric>) {
             Metric::gauge(
                 "oteld.tenant.limit",
                 "",
-                "The tenant's limits; 0 means unlimited.",
+                "The tenant's limits; 0 if none is set.",
                 limit.unwrap_or(0),
             )
             .with("limit", name)
@@ -39,6 +40,35 @@ pub(super) fn append(tenants: &Tenants, metrics: &mut Vec<Metric>) {
     for (tenant, counts) in discards {
         metrics.extend(counts.iter().flat_map(|count| of_discards(&tenant, count)));
     }
+    metrics.extend(tenants.default_limits().into_iter().flat_map(of_default_limit));
+    let help = "1 while the new series or resources of a sender are rejected.";
+    let explosion = |value| Metric::gauge("oteld.tenant.explosion", "", help, value);
+    metrics.push(explosion(0).with("tenant", &*Tenant::default().0));
+    for Explosion { tenant, signal, kind, service, metric, label } in tenants.explosions() {
+        let mut gauge = explosion(1).with("tenant", tenant).with("signal", signal).with("kind", kind);
+        // Scrapers often add the label `service` themselves.
+        let names = [("sender", service), ("metric", metric), ("label", label)];
+        gauge.labels.extend(names.into_iter().filter_map(|(key, name)| Some((key, name?))));
+        metrics.push(gauge);
+    }
+}
+
+fn of_default_limit(DefaultLimit { kind, active, limit }: DefaultLimit) -> [Metric; 2] {
+    [
+        Metric::gauge(
+            "oteld.cardinality.active",
+            "",
+            "Series or resources that count towards the default limit.",
+            active,
+        ),
+        Metric::gauge(
+            "oteld.cardinality.limit",
+            "",
+            "The default limit on active series or resources.",
+            limit,
+        ),
+    ]
+    .map(|metric| metric.with("kind", kind))
 }
 
 fn of_discards(tenant: &str, count: &DiscardCount) -> [Metric; 2] {
@@ -59,7 +89,7 @@ fn of_usage(usage: TenantUsage) -> Vec<Metric> {
         counter("oteld.tenant.received_items", "Items of admitted requests.", usage.received_items),
         Metric::counter("oteld.tenant.received", "By", "Uncompressed bytes admitted.", usage.received_bytes),
         counter("oteld.tenant.delayed_writes", "Writes delayed by a rate limit.", usage.delayed_writes),
-        gauge("oteld.tenant.active_series", "Active series; 0 unless they are limited.", usage.active_series),
+        gauge("oteld.tenant.active_series", "Active series; 0 if they are unlimited.", usage.active_series),
         counter("oteld.tenant.queries", "Queries started.", usage.queries),
         Metric { value: usage.query_microseconds as f64 / 1e6, ..query_time },
         counter("oteld.tenant.refused_queries", "Queries refused by the queue.", usage.refused_queries),

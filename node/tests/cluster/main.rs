@@ -18,6 +18,7 @@ mod discards;
 mod edit;
 mod estimates;
 mod explain;
+mod explosions;
 mod export;
 mod faults;
 mod full_disks;

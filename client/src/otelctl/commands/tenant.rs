@@ -41,7 +41,8 @@ pub(crate) struct LimitArguments {
     /// Limit the uncompressed bytes per second, on all fronts together.
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     ingest_bytes: Option<Limit>,
-    /// Reject the points of new series while a front has this many active series.
+    /// Reject new series beyond this many active ones on a front, first those of the metric or service that explodes.
+    /// Replaces the limit that derives from memory.
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     active_series: Option<Limit>,
     /// Queue further queries while a front runs this many.
@@ -204,13 +205,9 @@ fn render_limits(list: &TenantList) -> String {
     }
     let header = ["USAGE", "BYTES", "ACTIVE SERIES", "ITEMS", "QUERIES", "REFUSED QUERIES"];
     let mut usages = table(&header, &[1, 2, 3, 4, 5]);
-    for (tenant, TenantStatus { usage, policy, .. }) in &list.tenants {
+    for (tenant, TenantStatus { usage, .. }) in &list.tenants {
         let name = if usage.is_noisy { format!("{tenant} (noisy)") } else { tenant.clone() };
-        let series = policy
-            .limits
-            .or(list.defaults.limits)
-            .active_series
-            .map_or("-".to_owned(), |_| usage.active_series.to_string());
+        let series = if usage.active_series == 0 { "-".to_owned() } else { usage.active_series.to_string() };
         let counts = [usage.received_items, usage.queries, usage.refused_queries];
         usages.add_row(
             [

@@ -64,7 +64,7 @@ pub(super) fn service_at(rows: &WriteRows, index: usize) -> String {
 }
 
 /// Returns the service of a point. Decodes the labels of its series if they are cached.
-pub(super) fn service_of_point(row: MetricRow<SeriesRef>) -> String {
+fn service_of_point(row: MetricRow<SeriesRef>) -> String {
     match WriteRows::Points(vec![row]).materialize() {
         Ok(Rows::Metrics(rows)) => service_name(&rows[0].series.resource).to_owned(),
         _ => String::new(),

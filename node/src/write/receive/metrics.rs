@@ -82,7 +82,7 @@ impl Counters {
             Malformed | UnsupportedFormat | Incomplete | Conflict => self.invalid.inc(),
             TooLarge | Overloaded | RateLimit => self.refused.inc(),
             Unavailable => self.replication_failures.inc(),
-            InvalidItem | OutOfRange | Expired | Deleted | SeriesLimit => {
+            InvalidItem | OutOfRange | Expired | Deleted | SeriesLimit | ResourceLimit => {
                 self.items_rejected.inc_by(discard.items)
             }
             Duplicate => return,

@@ -13,6 +13,7 @@ mod remote_write;
 mod acknowledge;
 mod body;
 mod duplicates;
+mod excess;
 mod times;
 mod undated;
 
@@ -38,7 +39,7 @@ use oteld_ingest::identity::{Attempt, Declaration, Identity, conceal};
 use oteld_ingest::{Occurrence, Rejection};
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::acknowledge::{service_at, service_of_point};
+use self::acknowledge::service_at;
 use self::body::Encoding;
 pub use self::browsers::cors;
 pub use self::duplicates::RecentItems;
@@ -52,7 +53,7 @@ pub use self::remote_write::remote_write_router;
 pub use self::times::EventTimes;
 use self::times::{Clocks, OutOfRangeItems};
 use self::undated::UndatedWrite;
-use crate::quota::{Discard, DiscardReason, ExcessPoints, Tenants, WritePermit};
+use crate::quota::{Discard, DiscardReason, Tenants, WritePermit};
 use crate::tenancy::RequestContext;
 use crate::write::deleted::{DeletedRows, Written, remove_deleted};
 use crate::write::head_sampling::HeadSampler;
@@ -211,6 +212,7 @@ impl ReceiveState {
         let is_long = export.encoding != Encoding::Identity || body.len() > INLINE_BYTES_MAX;
         let cache = self.series_cache.clone();
         let sampler = self.sampler.clone();
+        let tenants = self.tenants.clone();
         let prepare = move || {
             let prepared = export.prepare(&body, &mut ticket, times.as_ref(), &circumstances, &cache);
             if let (Some(permit), Err(Failure { retry_after: None, .. })) = (&export.permit, &prepared) {
@@ -219,6 +221,7 @@ impl ReceiveState {
             }
             let mut prepared = prepared?;
             prepared.dropped_spans = sampler.map_or(0, |sampler| sampler.apply(&mut prepared.request));
+            prepared.reject_excess(&tenants, clocks.unix_nano);
             Ok((prepared, ticket))
         };
         let prepared: Result<_, Failure> =
@@ -430,13 +433,6 @@ impl Export {
             // Senders repeat their metadata byte for byte, and each repetition must renew it.
             let arrived = if decoded.uses_arrival_time { occurrence.arrived_unix_nano } else { 0 };
             variant ^= self.remote_write.fingerprint() ^ arrived;
-        }
-        if let (Some(permit), WriteRows::Points(rows)) = (&self.permit, &mut decoded.rows)
-            && let Some(ExcessPoints { points, first, hash, message }) = permit.limit_series(rows)
-        {
-            let service = service_of_point(first);
-            ingested.reject(Discard { reason: DiscardReason::SeriesLimit, items: points, service, message });
-            variant ^= hash;
         }
         // Another attempt may produce other rows, which replicas must not take for duplicates (PROTOCOL, failure 8). The low
         // bits select the shard of log records, and stay the same.

@@ -2,6 +2,7 @@
 //! receivers over loopback sockets.
 
 mod decode;
+mod excess;
 mod grpc;
 mod http;
 mod json;
