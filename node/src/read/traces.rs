@@ -3,16 +3,19 @@
 use std::convert::Infallible;
 use std::ops::{Deref, Range};
 
-use axum::extract::FromRequestParts;
-use axum::response::Response;
+use axum::body::Body;
+use axum::extract::{FromRequestParts, Request};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
 use http::request::Parts;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use oteld_query::duration::parse_duration;
 use oteld_query::{QueryError, QueryErrorKind};
 use thiserror::Error;
 
-use crate::parameters::ParameterList;
+use crate::parameters::{Dialect, ParameterList};
 use crate::read::leaf_client::ReadState;
+use crate::read::profile::record_form;
 use crate::tenancy::{RequestContext, TenantError};
 
 /// The unbounded time range, in Unix nanoseconds.
@@ -143,8 +146,26 @@ impl FromRequestParts<ReadState> for TraceRequest {
 
     async fn from_request_parts(head: &mut Parts, state: &ReadState) -> Result<Self, Infallible> {
         let context = RequestContext::of(&head.extensions).clone();
-        Ok(TraceRequest { state: state.clone(), context, params: Params(ParameterList::of_url(&head.uri)) })
+        let params = head.extensions.remove::<Params>();
+        let params = params.unwrap_or_else(|| Params(ParameterList::of_url(&head.uri)));
+        Ok(TraceRequest { state: state.clone(), context, params })
     }
+}
+
+/// Middleware that makes a [`TraceRequest`] include the form of a POST, which can hold a longer query than a URL.
+pub(super) async fn read_form(request: Request, next: Next) -> Response {
+    if request.method() != Method::POST {
+        return next.run(request).await;
+    }
+    let (mut head, body) = request.into_parts();
+    let request = Request::from_parts(head.clone(), body);
+    let list = match ParameterList::of_request(request, Dialect::Loki).await {
+        Ok(list) => list,
+        Err(rejection) => return rejection.into_response(),
+    };
+    record_form(&list);
+    head.extensions.insert(Params(list));
+    next.run(Request::from_parts(head, Body::empty())).await
 }
 
 impl Deref for Params {

@@ -70,7 +70,7 @@ impl Default for Limits {
         Limits {
             timeout_ms: 60_000,
             queries_max: 32,
-            query_length_max: 16_384,
+            query_length_max: 256 << 10,
             series_max: 100_000,
             samples_max: 50_000_000,
             memory_bytes_max: 1 << 30,

@@ -37,3 +37,22 @@ fn regular_expressions_of_a_query_have_a_total_size() {
         parse_all(pattern, count).into_iter().for_each(Result::unwrap);
     }
 }
+
+#[test]
+fn long_queries_are_parsed_or_refused_within_the_stack() {
+    let pods = Vec::from_iter((0..1000).map(|number| format!("checkout-7d9f8b6c5d-{number:05}"))).join("|");
+    for pattern in [format!("({pods})"), format!("({pods}):[0-9]+")] {
+        parse_all(&pattern, 1).into_iter().for_each(Result::unwrap);
+    }
+    let nested = format!("{}a{}", "(".repeat(100_000), ")".repeat(100_000));
+    assert!(parse_all(&nested, 1).iter().all(Result::is_err));
+
+    let limits = Limits::default();
+    let length_max = limits.query_length_max;
+    for part in ["(", "-", "!", "1+", "sum("] {
+        let text = part.repeat(length_max / part.len() - 1);
+        assert!(promql::Plan::instant(&text, 0, 1, &limits).is_err(), "{part}");
+        assert!(logql::parse(&text, length_max).is_err(), "{part}");
+        assert!(traceql::parse(&format!("{{{text}"), length_max).is_err(), "{part}");
+    }
+}

@@ -404,10 +404,17 @@ async fn errors_have_lokis_codes_and_a_message() {
         assert!(body["message"].as_str().is_some_and(|message| message.contains(words)), "{words}: {body}");
         assert_eq!((&body["status"], &body["code"]), (&json!("error"), &json!(status)));
     }
-    let too_long = format!("{{a=\"{}\"}}", "x".repeat(20_000));
-    let (status, body) = send(leaves(), get_of("query_range", &[("query", &too_long)])).await;
+    let too_long = format!("{{a=\"{}\"}}", "x".repeat(300_000));
+    let form = format!("query={too_long}");
+    let request = crate::parameters::tests::request(
+        "POST",
+        "/loki/api/v1/query_range",
+        crate::parameters::tests::FORM,
+        &form,
+    );
+    let (status, body) = send(leaves(), request).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
-    assert!(body.contains("the limit is 16384 bytes"), "{body}");
+    assert!(body.contains("the limit is 262144 bytes"), "{body}");
 }
 
 #[tokio::test]

@@ -29,7 +29,7 @@ pub fn router() -> Router<ReadState> {
         ("format_query", get(query::format_query).post(query::format_query)),
         ("parse_query", get(query::parse_query).post(query::parse_query)),
         ("labels", get(catalog::labels).post(catalog::labels)),
-        ("label/{name}/values", get(catalog::label_values)),
+        ("label/{name}/values", get(catalog::label_values).post(catalog::label_values)),
         ("series", get(catalog::series).post(catalog::series)),
         ("metadata", get(catalog::metadata)),
         ("status/buildinfo", get(status::buildinfo)),

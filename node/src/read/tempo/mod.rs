@@ -12,8 +12,9 @@ mod tags;
 use std::sync::Arc;
 
 use axum::extract::Path;
+use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
 use http::{HeaderMap, StatusCode, header};
 use oteld_columnar::scan::ScanBudget;
@@ -32,6 +33,8 @@ use crate::read::json_body::{charged_body, json_response};
 use crate::read::leaf_client::{LeafOptions, QueryOutcome, ReadState};
 use crate::tenancy::RequestContext;
 
+const GET_OR_POST: MethodFilter = MethodFilter::GET.or(MethodFilter::POST);
+
 const PROTOBUF: &str = "application/protobuf";
 
 /// Returns the Tempo API routes, under `/tempo/api`.
@@ -41,19 +44,23 @@ pub fn router() -> Router<ReadState> {
         .route("/tempo/api/status/buildinfo", get(buildinfo))
         .route("/tempo/api/traces/{trace_id}", get(trace_v1))
         .route("/tempo/api/v2/traces/{trace_id}", get(trace_v2))
-        .route("/tempo/api/search", get(search))
-        .route("/tempo/api/search/tags", get(tags_v1))
-        .route("/tempo/api/v2/search/tags", get(tags_v2))
+        .route("/tempo/api/search", on(GET_OR_POST, search))
+        .route("/tempo/api/search/tags", on(GET_OR_POST, tags_v1))
+        .route("/tempo/api/v2/search/tags", on(GET_OR_POST, tags_v2))
         .route(
             "/tempo/api/search/tag/{tag}/values",
-            get(async |request, tag| values(request, tag, tags::values_v1).await),
+            on(GET_OR_POST, async |request, tag| values(request, tag, tags::values_v1).await),
         )
         .route(
             "/tempo/api/v2/search/tag/{tag}/values",
-            get(async |request, tag| values(request, tag, tags::values_v2).await),
+            on(GET_OR_POST, async |request, tag| values(request, tag, tags::values_v2).await),
         )
-        .route("/tempo/api/metrics/query_range", get(async |request| metrics(request, true).await))
-        .route("/tempo/api/metrics/query", get(async |request| metrics(request, false).await))
+        .route(
+            "/tempo/api/metrics/query_range",
+            on(GET_OR_POST, async |request| metrics(request, true).await),
+        )
+        .route("/tempo/api/metrics/query", on(GET_OR_POST, async |request| metrics(request, false).await))
+        .route_layer(from_fn(traces::read_form))
 }
 
 /// An error rendered as plain text, as in Tempo.

@@ -5,19 +5,27 @@
 
 use std::cell::Cell;
 
-use super::Regex;
+use super::{Regex, SHORT_TEXT_BYTES_MAX};
 use crate::{QueryError, QueryErrorKind};
 
 /// Maximum number of regular expressions in a query.
 const EXPRESSIONS_MAX: usize = 256;
 
-/// Maximum size of the automata of those that have a counted repetition or a Unicode class. The others take at most some
-/// hundred bytes for each byte of the query.
-const COMPILED_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of the automata of those that have a counted repetition or a Unicode class, or that follow
+/// [`SHORT_TEXT_BYTES_MAX`] of patterns. The others take at most some hundred bytes for each of their bytes.
+pub(super) const COMPILED_BYTES_MAX: usize = 16 << 20;
+
+/// The expressions of a query so far.
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    pattern_bytes: usize,
+    /// What counts towards [`COMPILED_BYTES_MAX`].
+    compiled_bytes: usize,
+}
 
 thread_local! {
-    /// What the query that this thread parses has used of [`COMPILED_BYTES_MAX`]; `None` if it parses none.
-    static COMPILED_BYTES: Cell<Option<usize>> = const { Cell::new(None) };
+    /// The usage of the query that this thread parses; `None` if it parses none.
+    static USAGE: Cell<Option<Usage>> = const { Cell::new(None) };
 }
 
 /// While this exists, the expressions that its thread translates count as those of one query. A parser holds it, so that none
@@ -44,8 +52,8 @@ impl Budget {
 
     /// Same as [`Budget::of_query`], for the validation of a query that was already parsed.
     pub fn enter() -> Self {
-        let enclosing = COMPILED_BYTES.get();
-        COMPILED_BYTES.set(enclosing.or(Some(0)));
+        let enclosing = USAGE.get();
+        USAGE.set(Some(enclosing.unwrap_or_default()));
         Budget { is_outermost: enclosing.is_none() }
     }
 }
@@ -53,23 +61,28 @@ impl Budget {
 impl Drop for Budget {
     fn drop(&mut self) {
         if self.is_outermost {
-            COMPILED_BYTES.set(None);
+            USAGE.set(None);
         }
     }
 }
 
 /// Charges a Go `pattern`, which translates to `syntax`, to the query that this thread parses, if there is one.
 pub(super) fn charge(pattern: &str, syntax: &str) -> Result<(), QueryError> {
+    let Some(mut usage) = USAGE.get() else { return Ok(()) };
+    usage.pattern_bytes += pattern.len();
     let may_expand = ["{", r"\p", r"\P"].iter().any(|marker| pattern.contains(marker));
-    let Some(earlier) = COMPILED_BYTES.get().filter(|_| may_expand) else { return Ok(()) };
-    // The caller reports why an expression does not compile. The attempt took time as well.
-    let bytes = earlier + Regex::new(syntax).map_or(COMPILED_BYTES_MAX / 4, |regex| regex.memory_bytes());
-    COMPILED_BYTES.set(Some(bytes));
-    if bytes <= COMPILED_BYTES_MAX {
+    if may_expand || usage.pattern_bytes > SHORT_TEXT_BYTES_MAX {
+        // The caller reports why an expression does not compile. The attempt took time as well.
+        usage.compiled_bytes +=
+            Regex::new(syntax).map_or(COMPILED_BYTES_MAX / 4, |regex| regex.memory_bytes());
+    }
+    USAGE.set(Some(usage));
+    if usage.compiled_bytes <= COMPILED_BYTES_MAX {
         return Ok(());
     }
     let message = format!(
-        "the regular expressions of the query compile to more than {} MiB: use fewer counted repetitions and Unicode classes",
+        "the regular expressions of the query compile to more than {} MiB: shorten them, or use fewer counted repetitions \
+         and Unicode classes",
         COMPILED_BYTES_MAX >> 20
     );
     Err(QueryError::new(QueryErrorKind::Limit, message))

@@ -9,9 +9,11 @@
 mod budget;
 mod literals;
 mod search;
+mod value_list;
 
 use std::fmt::Write;
 
+use oteld_env::cancellation_point;
 /// Escapes text, so that it matches only itself in both syntaxes.
 pub use regex::escape;
 
@@ -19,6 +21,10 @@ pub use self::budget::Budget;
 pub use self::literals::sequence;
 pub use self::search::{Captures, Regex};
 use crate::QueryError;
+
+/// Parsing and compiling a query of at most this length takes a few megabytes, unless it has counted repetitions or Unicode
+/// classes.
+pub const SHORT_TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// Maximum number of large classes, such as `\pL` or `[\S\s]`, in an expression that ignores case. Folding the case of
 /// each takes milliseconds, and cannot be cancelled.
@@ -35,7 +41,7 @@ const REPEAT_MAX: u32 = 1000;
 /// # Errors
 /// [`crate::QueryErrorKind::BadQuery`] if Go would reject the pattern or it needs too much memory.
 pub fn anywhere(pattern: &str) -> Result<Regex, QueryError> {
-    compile(pattern, &translated(pattern)?)
+    compile(pattern, &charged(pattern, translated(pattern)?)?)
 }
 
 /// Compiles a regular expression that must match the whole value. `.` also matches newlines, as in
@@ -57,7 +63,12 @@ pub fn alternation(patterns: &[String]) -> Option<String> {
 
 /// Translates a Go pattern to a fully anchored pattern in the `regex` crate's syntax.
 pub fn whole_syntax(pattern: &str) -> Result<String, QueryError> {
-    Ok(format!("^(?s:{})$", translated(pattern)?))
+    charged(pattern, format!("^(?s:{})$", translated(pattern)?))
+}
+
+/// Returns the `syntax` of a pattern, if the query that this thread parses has room for it.
+fn charged(pattern: &str, syntax: String) -> Result<String, QueryError> {
+    budget::charge(pattern, &syntax).map(|()| syntax)
 }
 
 fn compile(pattern: &str, syntax: &str) -> Result<Regex, QueryError> {
@@ -76,6 +87,8 @@ fn translated(pattern: &str) -> Result<String, QueryError> {
     // The preceding repetition operator, if any. Go rejects nested repetition such as `a**`.
     let mut repeated: Option<&str> = None;
     while let Some(c) = reader.rest.chars().next() {
+        // An unclosed bracket is searched for in all of the rest.
+        cancellation_point();
         let before = reader.rest;
         let is_operator = match c {
             '*' | '+' | '?' => {
@@ -107,7 +120,6 @@ fn translated(pattern: &str) -> Result<String, QueryError> {
             format!("expression too large: it ignores the case of over {FOLDED_CLASSES_MAX} large classes");
         return Err(syntax_error(&reason, pattern));
     }
-    budget::charge(pattern, &reader.out)?;
     Ok(reader.out)
 }
 
@@ -350,6 +362,7 @@ impl<'a> Reader<'a> {
         let begins = self.out.len();
         let mut first = true;
         while first || !self.rest.starts_with(']') {
+            cancellation_point();
             first = false;
             if let Some((name, _)) = self.rest.strip_prefix("[:").and_then(|rest| rest.split_once(":]")) {
                 let named = self.take(name.len() + 4);

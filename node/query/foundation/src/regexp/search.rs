@@ -4,7 +4,7 @@
 //! and `regex-automata` cannot interrupt it. Such a text is instead passed in chunks to `regex-cursor`, which has the same
 //! automata, with a cancellation point between the chunks.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use oteld_columnar::scan::SubstringFilter;
 use oteld_env::cancellation_point;
@@ -15,6 +15,8 @@ use regex_cursor::engines::meta as chunked;
 use regex_syntax::hir::{Dot, Hir, HirKind, Look};
 
 use super::literals::{sequence, substring_filter};
+use super::value_list::ValueList;
+use super::{SHORT_TEXT_BYTES_MAX, budget};
 
 /// Base size limit of a compiled regular expression, extended by [`COMPILED_BYTES_EACH`] per pattern byte. A
 /// query holds all its expressions in memory at once, on the front node and on each storage node.
@@ -33,6 +35,8 @@ const GROUPS_PER_STEP: usize = 4;
 #[derive(Clone, Debug)]
 pub struct Regex {
     syntax: Box<str>,
+    /// If the expression is a long list of values, this decides what matches, and the automata only find the groups.
+    list: Option<Arc<ValueList>>,
     whole: meta::Regex,
     /// The same without `^.*` and `.*$`, if it has these. Only an unanchored search skips ahead to a literal.
     trimmed: Option<meta::Regex>,
@@ -61,8 +65,16 @@ impl Regex {
     /// Compiles a pattern in the syntax of `regex-syntax`.
     pub fn new(syntax: &str) -> Result<Self, CompileError> {
         cancellation_point();
+        if syntax.len() > SHORT_TEXT_BYTES_MAX
+            && let Some(list) = ValueList::parse(syntax)
+        {
+            let of_groups = Regex::new(list.groups_syntax)?;
+            let list = Some(Arc::new(list));
+            return Ok(Regex { syntax: syntax.into(), list, chunk_bytes: usize::MAX, ..of_groups });
+        }
         let hir = regex_syntax::parse(syntax).map_err(|error| CompileError::Syntax(Box::new(error)))?;
-        let bytes_max = COMPILED_BYTES_MAX + COMPILED_BYTES_EACH * syntax.len();
+        let bytes_max =
+            budget::COMPILED_BYTES_MAX.min(COMPILED_BYTES_MAX + COMPILED_BYTES_EACH * syntax.len());
         let config = meta::Config::new().nfa_size_limit(Some(bytes_max));
         let build = |hir: &Hir| {
             meta::Builder::new()
@@ -74,7 +86,7 @@ impl Regex {
         let trimmed = without_wildcard_ends(&hir).as_ref().map(build).transpose()?;
         let steps_per_byte = states(&hir) * (1 + whole.captures_len() / GROUPS_PER_STEP);
         let chunk_bytes = (STEPS_MAX / steps_per_byte).max(1);
-        Ok(Regex { syntax: syntax.into(), whole, trimmed, chunk_bytes, chunked: OnceLock::new() })
+        Ok(Regex { syntax: syntax.into(), list: None, whole, trimmed, chunk_bytes, chunked: OnceLock::new() })
     }
 
     /// Returns the pattern in the syntax of `regex-syntax`.
@@ -84,18 +96,25 @@ impl Regex {
 
     /// Returns the size of the automata, without the caches of searches.
     pub fn memory_bytes(&self) -> usize {
-        self.whole.memory_usage() + self.trimmed.as_ref().map_or(0, meta::Regex::memory_usage)
+        let list_bytes = self.list.as_deref().map_or(0, ValueList::memory_bytes);
+        list_bytes + self.whole.memory_usage() + self.trimmed.as_ref().map_or(0, meta::Regex::memory_usage)
     }
 
     /// Returns the same search in the terms of the skip indexes.
     pub fn substring_filter(&self) -> SubstringFilter {
+        if self.list.is_some() {
+            // Searching the indexes for so many values would cost more than it saves.
+            return SubstringFilter::Unknown;
+        }
         regex_syntax::parse(&self.syntax).map_or(SubstringFilter::Unknown, |hir| substring_filter(&hir))
     }
 
     #[inline]
     pub fn is_match(&self, text: &str) -> bool {
         cancellation_point();
-        if text.len() <= self.chunk_bytes {
+        if let Some(list) = &self.list {
+            list.contains(text)
+        } else if text.len() <= self.chunk_bytes {
             self.trimmed.as_ref().unwrap_or(&self.whole).is_match(text)
         } else {
             self.is_match_in_chunks(text)
@@ -132,6 +151,9 @@ impl Regex {
 
     fn captures_from<'t>(&self, text: &'t str, start: usize) -> Option<Captures<'t>> {
         cancellation_point();
+        if self.list.as_ref().is_some_and(|list| !list.contains(text)) {
+            return None;
+        }
         let mut groups = self.whole.create_captures();
         if text.len() - start <= self.chunk_bytes {
             self.whole.search_captures(&Input::new(text).range(start..), &mut groups);

@@ -68,7 +68,10 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     fn new(text: &'a str, length_max: usize) -> Result<Self, QueryError> {
         if text.len() > length_max {
-            let message = format!("the query is {} bytes long, the limit is {length_max} bytes", text.len());
+            let message = format!(
+                "the query is {} bytes long, the limit is {length_max} bytes (`query.query_length_max`)",
+                text.len()
+            );
             return Err(QueryError::new(QueryErrorKind::Limit, message));
         }
         let regexes = Budget::of_query(text)?;

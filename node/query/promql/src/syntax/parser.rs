@@ -20,7 +20,7 @@ const RESERVED_WORDS: [&str; 6] = ["bool", "on", "ignoring", "group_left", "grou
 /// Parses a query. Compiles its regular expressions, so do not call it on an async runtime thread unless
 /// [`super::is_quick_to_plan`].
 pub(crate) fn parse(query: &str, limits: &Limits) -> Result<Expr, QueryError> {
-    check_limit(query.len(), limits.query_length_max, "bytes")?;
+    check_limit(query.len(), limits.query_length_max, "bytes (`query.query_length_max`)")?;
     let _budget = Budget::of_query(query)?;
     let mut parser = Parser { tokens: &tokenize(query)?, operators: 0, depth: 0 };
     let expr = parser.binary(0)?;

@@ -24,7 +24,7 @@ fn depth_is_bounded() {
         ("x or ", "x", "", 256, "256 operators"),
         ("(", "1", ")", 64, "64 nested brackets"),
         ("sum(", "x", ")", 64, "64 nested brackets"),
-        (" ", "1", "", 16_383, "16384 bytes"),
+        (" ", "1", "", 262_143, "262144 bytes"),
     ];
     for (open, inner, close, count_max, limit) in cases {
         let query = |count| open.repeat(count) + inner + &close.repeat(count);
