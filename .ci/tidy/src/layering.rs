@@ -197,9 +197,9 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("parameters", "tenancy"),
             ("rejection", ""),
             ("auth", "config tls tenancy lease cluster_view peers parameters rejection"),
-            ("quota", "lease peers"),
+            ("quota", "config lease peers"),
             // `write` and `read` import `storage` because a front uses its node's local store directly.
-            ("storage", "config cluster_view peers"),
+            ("storage", "config cluster_view peers quota"),
             ("metadata_sync", "lease cluster_view peers storage"),
             ("read", "tenancy cluster_view peers parameters rejection auth quota storage"),
             ("write", "tenancy cluster_view peers parameters rejection quota storage read"),

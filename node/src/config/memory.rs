@@ -5,11 +5,24 @@ use super::{Config, Role};
 /// Smallest supported memory budget of a node, in bytes: half of a 256 MiB container.
 pub const BUDGET_BYTES_MIN: u64 = 128 << 20;
 
+/// Small queries have this fraction of a limit on query memory in addition to it.
+pub const QUERY_RESERVE_DIVISOR: u64 = 4;
+
+/// A scanning thread has buffers of up to about 6 MiB that are not charged to its query, so there is one scan for this many
+/// bytes of query memory.
+const QUERY_BYTES_PER_SCAN: u64 = 8 << 20;
+const SCANS_MIN: usize = 4;
+
+/// Returns the limit on the concurrent scans of one priority, for a `storage.query_memory_bytes_max` of `query_bytes`.
+pub fn scans_max(query_bytes: u64) -> usize {
+    usize::try_from(query_bytes / QUERY_BYTES_PER_SCAN).unwrap_or(usize::MAX).max(SCANS_MIN)
+}
+
 impl Config {
     /// Caps each memory limit at its share of the budget: `node.memory_bytes_max`, or half of `machine_bytes`.
     ///
-    /// The shares of the node's roles add up to at most the budget. Returns the budget in bytes and the keys
-    /// that were lowered.
+    /// The shares of the keys add up to at most the budget. Connections, small queries and scanning threads use the other
+    /// half of the machine. Returns the budget in bytes and the keys that were lowered.
     pub fn share_memory(&mut self, machine_bytes: u64) -> (u64, Vec<&'static str>) {
         let all = match self.node.memory_bytes_max {
             0 => machine_bytes / 2,
@@ -27,6 +40,7 @@ impl Config {
         let mut ingest = self.ingest.memory_bytes_max as u64;
         lower("ingest.memory_bytes_max", &mut ingest, ingest_share);
         self.ingest.memory_bytes_max = ingest as usize;
+        self.listen.connection_bytes_max = self.listen.connection_bytes_max.min(ingest_share);
         // Counts twice: a second memtable fills while the first is flushed.
         lower("storage.memtable_bytes_max", &mut self.storage.memtable_bytes_max, all / 16);
         lower("storage.segment_cache_bytes_max", &mut self.storage.segment_cache_bytes_max, all / 16);
@@ -88,6 +102,25 @@ mod tests {
                 (front.ingest.memory_bytes_max as u64, front.query.memory_bytes_max),
                 (all / 4, all / 4)
             );
+        }
+    }
+
+    #[test]
+    fn all_limits_together_leave_a_margin_in_a_small_container() {
+        // The caches of a fixed size: regular expressions, series blocks and trace ids.
+        const FIXED_BYTES: u64 = (4 + 16 + 16) * MIB;
+        const SCAN_BYTES: u64 = 6 * MIB;
+        for machine_mib in [512, 1024] {
+            let mut config = Config::default();
+            config.object_store.url = "s3://bucket".into();
+            config.share_memory(machine_mib * MIB);
+            let query_bytes = config.storage.query_memory_bytes_max;
+            let bytes = total_bytes(&config)
+                + config.listen.connection_bytes_max
+                + (query_bytes + config.query.memory_bytes_max) / QUERY_RESERVE_DIVISOR
+                + scans_max(query_bytes) as u64 * SCAN_BYTES
+                + FIXED_BYTES;
+            assert!(bytes <= machine_mib * MIB * 85 / 100, "{} of {machine_mib} MiB", bytes / MIB);
         }
     }
 

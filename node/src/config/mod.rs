@@ -19,7 +19,7 @@ use oteld_types::Signal;
 use serde::{Deserialize, Serialize};
 
 pub use load::{ConfigError, load};
-pub use memory::BUDGET_BYTES_MIN;
+pub use memory::{BUDGET_BYTES_MIN, QUERY_RESERVE_DIVISOR, scans_max};
 pub use profile::Profile;
 pub use rules::RulesConfig;
 pub use security::{ANY_HOST, AuditConfig, AuthConfig, OidcConfig, TlsConfig, TlsMode, is_secure_url};
@@ -105,8 +105,11 @@ pub struct ListenConfig {
     /// Further DNS names under which requests without credentials are served; `*` allows all.
     pub hosts: Vec<String>,
     /// Connection limit per listener; at the limit, a new connection replaces the longest-idle one. 0 means
-    /// an eighth of the open file limit, at most 8192.
+    /// an eighth of the open file limit, at most 8192, and as many as fit `connection_bytes_max`.
     pub connections_max: usize,
+    /// The memory for the connections of all clients. Not a configuration key: the memory budget determines it.
+    #[serde(skip)]
+    pub connection_bytes_max: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -194,7 +197,7 @@ pub struct StorageConfig {
     /// Amount of flushed WAL that is retained so that lagging replicas can catch up without a snapshot.
     #[serde(with = "units::size")]
     pub wal_retention_bytes: u64,
-    /// Limit on the tracked memory of all queries on a storage node. The query that exceeds it fails.
+    /// Limit on the tracked memory of all queries on a storage node. Further queries wait.
     #[serde(with = "units::size")]
     pub query_memory_bytes_max: u64,
     /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries). Tiered spans take
@@ -313,7 +316,7 @@ pub struct QueryConfig {
     /// Duration above which a front logs a query as slow. Zero disables the slow query log.
     #[serde(with = "units::duration")]
     pub slow_threshold: Duration,
-    /// Maximum number of concurrent queries on a front. Further queries queue for up to 20 s.
+    /// Maximum number of concurrent queries on a front. Further queries wait for up to `query.timeout`.
     pub concurrency_max: usize,
     /// Maximum length of the query text, in bytes.
     pub query_length_max: usize,
@@ -321,7 +324,7 @@ pub struct QueryConfig {
     pub series_max: usize,
     /// Maximum number of samples that a query holds in memory, per node and in total.
     pub samples_max: usize,
-    /// Limit on the tracked memory of all queries on a front. The query that exceeds it fails.
+    /// Limit on the tracked memory of all queries on a front. Further queries wait.
     #[serde(with = "units::size")]
     pub memory_bytes_max: u64,
     /// Capacity of a front's cache of range query results. 0 disables the cache.
@@ -410,6 +413,7 @@ impl Default for ListenConfig {
             open: false,
             hosts: Vec::new(),
             connections_max: 0,
+            connection_bytes_max: 2 << 30,
         }
     }
 }

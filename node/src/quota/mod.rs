@@ -8,6 +8,7 @@ mod classifier;
 mod writes;
 mod discards;
 mod queries;
+mod memory;
 mod exchange;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 pub struct QuotaOptions {
     pub cores: usize,
     pub queries_max: usize,
+    /// Longest wait of a query for the queries that `queries_max` admits.
+    pub query_wait_max: Duration,
     /// Limit on the request bodies of one tenant that are waiting, in bytes. All tenants together get three times that.
     pub waiting_bytes_max: usize,
     /// Longest delay of a write, from its arrival.
@@ -67,6 +70,7 @@ impl Default for QuotaOptions {
             memory: NodeMemory::default(),
             cores: 2,
             queries_max: 32,
+            query_wait_max: Duration::from_secs(60),
             waiting_bytes_max: 64 << 20,
             write_wait_max,
             pacing_interval,

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Tenants, Throttled};
 
-/// Shorter than typical client timeouts, so that the client sees the error.
+/// The wait of a tenant with a concurrency limit. Shorter than typical client timeouts, so that the client sees the error.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Limit on the waiting queries of one tenant. Each occupies a connection or a stream.
 const QUEUE_LENGTH_MAX: u64 = 1024;
@@ -27,8 +27,11 @@ impl Tenants {
         let admission = async {
             (self.queries.acquire(tenant, limit.unwrap_or(u64::MAX)).await, state.queries.pace(1).await)
         };
-        let wait =
-            if self.queries.lengths(tenant).1 < QUEUE_LENGTH_MAX { QUEUE_TIMEOUT } else { Duration::ZERO };
+        let wait = match limit {
+            _ if self.queries.lengths(tenant).1 >= QUEUE_LENGTH_MAX => Duration::ZERO,
+            Some(_) => QUEUE_TIMEOUT,
+            None => QUEUE_TIMEOUT.max(self.options.query_wait_max),
+        };
         let Ok((permit, slot)) = timeout(wait, admission).await else {
             state.usage.lock().refused_queries += 1;
             let setting = if limit.is_some_and(|limit| self.queries.lengths(tenant).0 >= limit) {
@@ -37,8 +40,9 @@ impl Tenants {
                 "`query.concurrency_max`"
             };
             return Err(Throttled(format!(
-                "query timed out after {} s in the queue: too many concurrent queries; retry later, or raise {setting}",
-                wait.as_secs()
+                "query timed out after {} s in the queue: too many concurrent queries of tenant {}; retry later, or raise {setting}",
+                wait.as_secs(),
+                tenant.0
             )));
         };
         state.usage.lock().queries += 1;
@@ -82,6 +86,15 @@ mod tests {
         assert!(
             matches!(&outcomes[..], [Ok(_), Ok(_), Err(error)] if error.0.contains("--concurrent-queries"))
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_a_limit_queries_wait_as_long_as_they_may_run() {
+        let tenants = Tenants::with_policies(Policies::default());
+        // They begin after 0, 25, 50 and 75 s.
+        let outcomes = join_all((0..3 * 32 + 1).map(|_| run(&tenants, "shop", 25))).await;
+        let refusals = Vec::from_iter(outcomes.into_iter().filter_map(Result::err));
+        assert!(matches!(&refusals[..], [error] if error.0.contains("tenant shop")), "{refusals:?}");
     }
 
     #[tokio::test(start_paused = true)]

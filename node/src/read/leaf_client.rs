@@ -18,8 +18,14 @@ use oteld_query::traceql::ShardSample;
 use oteld_query::{LeafReply, LeafRequest, Limits, QueryError, QueryErrorKind};
 use tokio::time::{Instant, timeout_at};
 
+use crate::quota::{Account, PoolShare};
 use crate::read::metric_reads::MetricReads;
 use crate::tenancy::TenantView;
+
+tokio::task_local! {
+    /// The account of the attempt that [`ReadState::queue_for_memory`] runs.
+    static ACCOUNT: Arc<Account>;
+}
 
 /// The replies of all storage nodes to one request, as they were transported.
 pub type LeafResponses = QueryOutcome<Vec<LeafReply>>;
@@ -127,10 +133,19 @@ pub trait LeafClient: Send + Sync {
         options: LeafOptions,
     ) -> Result<LeafResponses, QueryError>;
 
-    /// Creates a budget in the tenant's share of the front's memory pool. A query that reads no rows needs one too.
-    /// The default is for tests and has no limit.
-    fn budget(&self, _tenant: &TenantView) -> Arc<ScanBudget> {
-        Arc::default()
+    /// Returns the tenant's share of the front's memory pool. The default is for tests and has no limit.
+    fn memory_share(&self, _tenant: &TenantView) -> Option<PoolShare> {
+        None
+    }
+
+    /// Creates a budget in that share. A query that reads no rows needs one too.
+    fn budget(&self, tenant: &TenantView) -> Arc<ScanBudget> {
+        let account =
+            ACCOUNT.try_with(Arc::clone).ok().or_else(|| Some(self.memory_share(tenant)?.account()));
+        match account {
+            Some(account) => Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, account)),
+            None => Arc::default(),
+        }
     }
 
     /// Returns the time at which the shard layout of `time_unix_nano` took effect; 0 for the first layout. Within
@@ -199,6 +214,21 @@ pub struct ReadState {
 }
 
 impl ReadState {
+    /// Runs `query`. If other queries have the front's memory that it needs, waits for its turn and runs it again, so it
+    /// must change nothing. All budgets that it creates in its own task count as one query.
+    ///
+    /// # Errors
+    /// If it is still waiting after `query.timeout`.
+    pub(crate) async fn queue_for_memory<F: Future>(
+        &self,
+        tenant: &TenantView,
+        mut query: impl FnMut() -> F,
+    ) -> Result<F::Output, QueryError> {
+        let Some(share) = self.leaf_client.memory_share(tenant) else { return Ok(Box::pin(query()).await) };
+        let deadline = QueryDeadline::after(self.limits.timeout_ms).deadline;
+        share.run(deadline, move |account| ACCOUNT.scope(account, Box::pin(query()))).await
+    }
+
     /// Returns the state for work that must cover all rows of its range, however many they are. Only its memory is limited, and
     /// its time to `timeout` or `query.timeout`, whichever is longer.
     pub(crate) fn exhaustive(&self, timeout: Duration) -> Self {

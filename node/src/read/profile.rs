@@ -65,6 +65,11 @@ pub(super) fn record_warnings(warnings: &[String]) {
     Recorder::current().lock().profile.warnings.extend_from_slice(warnings);
 }
 
+/// Discards the warnings of the current request, which starts again.
+pub(super) fn clear_warnings() {
+    Recorder::current().lock().profile.warnings.clear();
+}
+
 /// Returns the distinct reasons why the result of the current request may be partial.
 pub(super) fn recorded_warnings() -> Vec<String> {
     let recorder = Recorder::current();

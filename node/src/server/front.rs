@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::Router;
 use futures_util::FutureExt;
 use oteld_columnar::batch::SeriesCache;
-use oteld_columnar::scan::QueryMemory;
 use oteld_env::Env;
 use oteld_ingest::admit::{Admission, AdmitOptions};
 use oteld_query::result_cache::ResultCache;
@@ -30,7 +29,7 @@ use crate::jobs::ownership::LocalFront;
 use crate::jobs::periodic::{JobRunner, PeriodicJob};
 use crate::peers::connections::{BATCH_BYTES_MAX, Peers};
 use crate::peers::selector::ReplicaSelector;
-use crate::quota::{NodeMemory, QuotaOptions, Tenants};
+use crate::quota::{NodeMemory, QueryPool, QuotaOptions, Tenants};
 use crate::read::fan_out::FanOut;
 use crate::read::http;
 use crate::read::leaf_client::ReadState;
@@ -49,7 +48,7 @@ use crate::{doctor, mcp};
 pub(super) struct Front {
     pub receive: ReceiveState,
     pub read: ReadState,
-    pub query_memory: Arc<QueryMemory>,
+    pub query_memory: Arc<QueryPool>,
     pub selector: Arc<ReplicaSelector>,
     pub slow_log: Arc<SlowLog>,
     pub restore: Restore,
@@ -278,6 +277,7 @@ fn quota_options(env: &Env, config: &Config) -> QuotaOptions {
     QuotaOptions {
         cores: env.tasks.parallelism(),
         queries_max: config.query.concurrency_max,
+        query_wait_max: config.query.timeout,
         waiting_bytes_max: config.ingest.memory_bytes_max / 8,
         write_wait_max: config.ingest.timeout / 2,
         telemetry_tenant: config.telemetry.tenant.clone(),

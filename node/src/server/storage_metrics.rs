@@ -28,6 +28,9 @@ pub(super) fn append(
     object_store_metrics(store, metrics);
     // Always present: the exporter registers only the metrics that exist at startup.
     catch_up_metrics(parts, metrics);
+    let help = "Tracked memory of running queries on the storage node.";
+    let bytes = parts.map_or(0, |parts| parts.leaf.memory_bytes());
+    metrics.push(Metric::gauge("oteld.store.query_memory", "By", help, bytes));
 }
 
 fn catch_up_metrics(parts: Option<&StorageParts>, metrics: &mut Vec<Metric>) {
@@ -55,12 +58,6 @@ fn store_metrics(store: &Store, metrics: &mut Vec<Metric>) {
         ),
         ("oteld.store.wal_size", "By", "Bytes of WAL on disk.", status.wal_bytes),
         ("oteld.store.memtable_size", "By", "Bytes of memtables.", status.memtable_bytes),
-        (
-            "oteld.store.query_memory",
-            "By",
-            "Tracked memory of running queries on the storage node.",
-            store.query_memory().bytes(),
-        ),
         ("oteld.store.request_ids", "{request}", "Requests in memtables.", status.ids),
         (
             "oteld.store.request_filter_size",

@@ -14,13 +14,15 @@ use oteld_query::{
     Restriction,
 };
 use oteld_rpc::node::refusal::Reason;
-use oteld_rpc::node::{LeafRequest, Refusal};
+use oteld_rpc::node::{Envelope, LeafRequest, Refusal};
 use oteld_store::Pin;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+use crate::config::scans_max;
 use crate::peers::envelope::refuse;
-use crate::storage::clock_lag::SlowestClock;
+use crate::quota::{Account, FairQueue, Owner, QueryPool};
+use crate::storage::clock_lag::{ClockLag, SlowestClock};
 use crate::storage::leaf_progress::LeafProgress;
 use crate::storage::read_barrier::ReadBarrier;
 
@@ -31,6 +33,7 @@ pub struct Leaf {
     barrier: ReadBarrier,
     clock: Arc<SlowestClock>,
     caches: Arc<LeafCaches>,
+    memory: Arc<QueryPool>,
     /// Each [`Priority`] has its own, so that a query never waits for the scans of a noisy tenant or of a background job.
     query_permits: ScanPermits,
     low_permits: ScanPermits,
@@ -40,7 +43,7 @@ pub struct Leaf {
 #[derive(Clone)]
 struct ScanPermits {
     /// Permits that limit the number of concurrent scans.
-    scans: Arc<Semaphore>,
+    scans: FairQueue<Owner>,
     /// Permits for the extra cores that a query may use to scan in parallel.
     idle_cores: Arc<Semaphore>,
 }
@@ -60,6 +63,9 @@ const PARTITION_SHARDS_MIN: usize = 4;
 /// Maximum retries of a scan that fails on tiered segments missing from the object store. Each retry skips
 /// the segments found missing so far.
 const LOST_TRIES: usize = 8;
+
+/// A request stops waiting for memory when this fraction of its timeout is left, so that the front still gets the reason.
+const REPORT_TIME_DIVISOR: u32 = 20;
 
 /// Where the front of a request runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,23 +92,100 @@ pub struct LeafResult {
     pub cpu: Duration,
 }
 
+/// A deserialized request.
+struct LeafQuery {
+    /// The fields that need no decoding.
+    request: LeafRequest,
+    envelope: Envelope,
+    tenant: Tenant,
+    restriction: Restriction,
+    query: oteld_query::LeafRequest,
+    limits: Limits,
+    caller: Caller,
+    deadline: Instant,
+    lag: Option<ClockLag>,
+}
+
+impl LeafQuery {
+    fn decode(mut request: LeafRequest, caller: Caller, clock: &SlowestClock) -> Result<Self, Refusal> {
+        let lag = clock.lag_behind(request.time_unix_nano);
+        let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
+        let envelope = request.envelope.take().unwrap_or_default();
+        let query = oteld_query::LeafRequest::decode(&request.request)
+            .map_err(|error| malformed("the query", &error))?;
+        let limits: Limits =
+            rmp_serde::from_slice(&request.limits).map_err(|error| malformed("the query limits", &error))?;
+        let restriction: Restriction = if request.restriction.is_empty() {
+            Restriction::default()
+        } else {
+            rmp_serde::from_slice(&request.restriction)
+                .map_err(|error| malformed("the restriction", &error))?
+        };
+        let tenant = Tenant::new(&request.tenant);
+        let is_mixed_up = tenant != Tenant::default() && oteld_env::mutant("tenant-not-in-scope");
+        let tenant = if is_mixed_up { Tenant::default() } else { tenant };
+        Ok(LeafQuery { request, envelope, tenant, restriction, query, limits, caller, deadline, lag })
+    }
+
+    /// Runs the query on one partition. Blocks.
+    fn answer(
+        &self,
+        pin: &Pin,
+        shards: BTreeSet<Shard>,
+        budget: &ScanBudget,
+        caches: &LeafCaches,
+    ) -> Result<Reply, QueryError> {
+        let LeafQuery { request, tenant, restriction, query, limits, .. } = self;
+        let shards = Arc::new(shards);
+        let answer = |scan: &Pin, budget: &ScanBudget| {
+            let tenant = tenant.clone();
+            let shards = shards.clone();
+            let context = LeafContext { scan, tenant, shards, budget, limits };
+            if !request.labels_tenant {
+                return restriction.execute(caches, &context, query);
+            }
+            // The caches must not learn of the label.
+            let scan = &LabeledScan::new(scan, context.tenant.clone());
+            restriction.execute(&LeafCaches::default(), &LeafContext { scan, ..context }, query)
+        };
+        let answered = if request.may_lack {
+            execute_on_readable_data(pin, budget, answer)
+        } else {
+            answer(pin, budget)
+        };
+        let mut reply = answered?;
+        if let Some(lag) = self.lag {
+            lag.convert(&mut reply);
+        }
+        Reply::new(reply, self.caller)
+    }
+}
+
 impl Leaf {
     pub fn new(env: Env, barrier: ReadBarrier, clock: Arc<SlowestClock>) -> Self {
         let caches = Arc::new(LeafCaches::new(barrier.store.options().segment_cache_bytes_max as u64 / 2));
+        let memory_bytes = barrier.store.options().query_memory_bytes_max;
         let cores = env.tasks.parallelism();
-        let permits = |scans_per_core| ScanPermits {
-            scans: Arc::new(Semaphore::new(cores * scans_per_core)),
-            idle_cores: Arc::new(Semaphore::new(cores - 1)),
+        let scans_max = scans_max(memory_bytes);
+        let permits = |scans_per_core: usize| ScanPermits {
+            scans: FairQueue::new(scans_max.min(cores * scans_per_core)),
+            idle_cores: Arc::new(Semaphore::new(scans_max.min(cores - 1))),
         };
         Leaf {
             env,
             barrier,
             clock,
             caches,
+            memory: QueryPool::new("storage.query_memory_bytes_max", memory_bytes),
             query_permits: permits(QUERY_SCANS_PER_CORE),
             low_permits: permits(LOW_SCANS_PER_CORE),
             background_permits: permits(BACKGROUND_SCANS_PER_CORE),
         }
+    }
+
+    /// Returns the tracked memory of the running queries, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory.bytes()
     }
 
     /// Executes this storage node's share of a query. The result covers all acknowledged writes unless the
@@ -116,44 +199,68 @@ impl Leaf {
         caller: Caller,
         progress: &LeafProgress,
     ) -> Result<LeafResult, Refusal> {
+        let report_time = Duration::from_millis(request.timeout_ms) / REPORT_TIME_DIVISOR;
+        let query = Arc::new(LeafQuery::decode(request, caller, &self.clock)?);
+        let share = if query.limits.is_internal {
+            self.memory.internal_share()
+        } else {
+            self.memory.share(&query.tenant, query.limits.tenant_memory_bytes_max)
+        };
+        let attempt = |account| self.attempt(&query, share.owner(), account, progress);
+        let outcome = share.run(query.deadline - report_time, attempt).await;
+        outcome.map_err(|error| refuse_query(&error))?
+    }
+
+    /// Each attempt pins a snapshot of its own. One that was kept during the wait would keep flushed memtables in memory.
+    async fn attempt(
+        &self,
+        query: &Arc<LeafQuery>,
+        owner: &Owner,
+        account: Arc<Account>,
+        progress: &LeafProgress,
+    ) -> Result<LeafResult, Refusal> {
         progress.enter("read_barrier");
-        let started = Instant::now();
-        let lag = self.clock.lag_behind(request.time_unix_nano);
-        let deadline = started + Duration::from_millis(request.timeout_ms);
+        let (pin, shards) = self.pin(query).await?;
+        let Limits { rows_scanned_max, bytes_scanned_max, .. } = query.limits;
+        let budget = Arc::new(ScanBudget::with_memory(rows_scanned_max, bytes_scanned_max, account.clone()));
+        progress.watch(&budget);
+        let result = self.scan(query, owner, &pin, &shards, &budget, progress).await;
+        if account.is_denied() {
+            progress.wait_for_memory();
+        }
+        result
+    }
+
+    /// Passes the fence and the read barrier. Returns the snapshot, and the shards to read.
+    async fn pin(&self, query: &LeafQuery) -> Result<(Pin, Vec<Shard>), Refusal> {
+        let LeafQuery { request, envelope, deadline, .. } = query;
         let complete_by = match request.complete_ms_max {
-            0 => deadline,
-            wait_ms => deadline.min(started + Duration::from_millis(wait_ms)),
+            0 => *deadline,
+            wait_ms => (Instant::now() + Duration::from_millis(wait_ms)).min(*deadline),
         };
-        let envelope = request.envelope.unwrap_or_default();
-        let shards = self.barrier.fence.admit_all(&envelope).await?;
-        let query = oteld_query::LeafRequest::decode(&request.request)
-            .map_err(|error| malformed("the query", &error))?;
-        let limits: Limits =
-            rmp_serde::from_slice(&request.limits).map_err(|error| malformed("the query limits", &error))?;
-        let restriction: Restriction = if request.restriction.is_empty() {
-            Restriction::default()
-        } else {
-            rmp_serde::from_slice(&request.restriction)
-                .map_err(|error| malformed("the restriction", &error))?
-        };
-        let pin = if request.eventual || oteld_env::mutant("completeness-unchecked") {
-            self.barrier.store.pin()
-        } else {
-            let _timer = self.env.stages.time(Stage::Complete);
-            self.barrier.await_tombstones(request.tombstone_revision_min, &shards, complete_by).await?;
-            self.barrier.complete(&shards, complete_by).await?
-        };
-        let tenant = Tenant::new(&request.tenant);
-        let is_mixed_up = tenant != Tenant::default() && oteld_env::mutant("tenant-not-in-scope");
-        let tenant = if is_mixed_up { Tenant::default() } else { tenant };
-        let pool = self.barrier.store.query_memory();
-        let memory = if limits.is_internal {
-            pool.internal_share()
-        } else {
-            pool.share(&tenant, limits.tenant_memory_bytes_max)
-        };
+        let shards = self.barrier.fence.admit_all(envelope).await?;
+        if request.eventual || oteld_env::mutant("completeness-unchecked") {
+            return Ok((self.barrier.store.pin(), shards));
+        }
+        let _timer = self.env.stages.time(Stage::Complete);
+        self.barrier.await_tombstones(request.tombstone_revision_min, &shards, complete_by).await?;
+        let pin = self.barrier.complete(&shards, complete_by).await?;
+        Ok((pin, shards))
+    }
+
+    /// Waits for a permit, and scans the snapshot on as many threads as are worthwhile and idle.
+    async fn scan(
+        &self,
+        query: &Arc<LeafQuery>,
+        owner: &Owner,
+        pin: &Pin,
+        shards: &[Shard],
+        budget: &ScanBudget,
+        progress: &LeafProgress,
+    ) -> Result<LeafResult, Refusal> {
+        let LeafQuery { request, limits, deadline, .. } = &**query;
         // A request for changes needs no permit, because it usually saves a scan.
-        let reads_rows = !matches!(query, oteld_query::LeafRequest::Changes(_));
+        let reads_rows = !matches!(query.query, oteld_query::LeafRequest::Changes(_));
         let (priority, permits) = match limits.priority {
             Priority::Low => (Priority::Low, &self.low_permits),
             Priority::Background => (Priority::Background, &self.background_permits),
@@ -163,66 +270,40 @@ impl Leaf {
             }
             _ => (Priority::Decaying, &self.query_permits),
         };
-        let rows_max = limits.rows_scanned_max;
-        let bytes_max = limits.bytes_scanned_max;
-        let budget = Arc::new(ScanBudget::with_memory(rows_max, bytes_max, memory));
-        progress.watch(&budget);
         progress.enter("queue");
         let timed_out = |_| {
             refuse_query(&QueryError::new(QueryErrorKind::Timeout, "the query timed out on a storage node"))
         };
         // More concurrency would only use more memory. The permit is not held while waiting for other nodes.
         let place = if reads_rows {
-            Some(timeout_at(deadline, permits.scans.clone().acquire_owned()).await.map_err(timed_out)?)
+            Some(timeout_at(*deadline, permits.scans.acquire(owner, u64::MAX)).await.map_err(timed_out)?)
         } else {
             None
         };
         progress.enter(SCAN_STAGE);
         let scanning = self.env.stages.time(Stage::Scan);
-        let LeafRequest { may_lack, labels_tenant, .. } = request;
         // Scans that may be retried are not parallelized, because each retry has its own budget.
-        let partitioning = if may_lack { Partitioning::None } else { query.partitioning() };
+        let partitioning = if request.may_lack { Partitioning::None } else { query.query.partitioning() };
         let threads = threads_wanted(partitioning, shards.len(), request.partitions_max);
         let cores = (1..threads).map_while(|_| permits.idle_cores.clone().try_acquire_owned().ok());
         let cores: Vec<_> = cores.collect();
-        let parts = self.partition(&pin, &shards, partitioning, cores.len() + 1);
+        let parts = self.partition(pin, shards, partitioning, cores.len() + 1);
         // Scans keep their permits until they have stopped, also if the request is dropped.
-        let shared = Arc::new((tenant, restriction, query, limits, (place, cores), Cancellation::default()));
+        let shared = Arc::new((query.clone(), (place, cores), Cancellation::default()));
         let partitions = parts.len();
         let works = parts.into_iter().map(|(pin, shards)| {
             let shared = shared.clone();
             let budget = budget.with_partitions(partitions);
             let caches = self.caches.clone();
             self.env.tasks.blocking_timed(move || {
-                let (tenant, restriction, query, limits, _, on_failure) = &*shared;
-                let shards = Arc::new(shards);
-                let answer = |scan: &Pin, budget: &ScanBudget| {
-                    let tenant = tenant.clone();
-                    let shards = shards.clone();
-                    let context = LeafContext { scan, tenant, shards, budget, limits };
-                    if !labels_tenant {
-                        return restriction.execute(&caches, &context, query);
-                    }
-                    // The caches must not learn of the label.
-                    let scan = &LabeledScan::new(scan, context.tenant.clone());
-                    restriction.execute(&LeafCaches::default(), &LeafContext { scan, ..context }, query)
-                };
-                on_failure.run(|| {
-                    let mut answered = if may_lack {
-                        execute_on_readable_data(&pin, &budget, answer)
-                    } else {
-                        answer(&pin, &budget)
-                    };
-                    if let (Ok(reply), Some(lag)) = (&mut answered, lag) {
-                        lag.convert(reply);
-                    }
-                    // The first failure cancels the other scans.
-                    answered.and_then(|reply| Reply::new(reply, caller)).inspect_err(|_| on_failure.cancel())
-                })
+                let (query, _, on_failure) = &*shared;
+                // The first failure cancels the other scans.
+                on_failure
+                    .run(|| query.answer(&pin, shards, &budget, &caches).inspect_err(|_| on_failure.cancel()))
             })
         });
         // Wait for cancelled scans too. Otherwise their memory could make the client's next query fail.
-        let results = timeout_at(deadline, priority.scope(join_all(works))).await.map_err(timed_out)?;
+        let results = timeout_at(*deadline, priority.scope(join_all(works))).await.map_err(timed_out)?;
         let cpu = results.iter().map(|(_, cpu)| *cpu).sum();
         // A scan was cancelled only if another one has an error.
         let replies = results.into_iter().filter_map(|(result, _)| result).collect::<Result<_, _>>();

@@ -1,6 +1,6 @@
 //! Tracks a running leaf request and reports its profile to the front.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub(crate) fn report_interval(elapsed: Duration) -> Duration {
 pub struct LeafProgress {
     /// The name and start time of each stage so far.
     stages: Mutex<Vec<(&'static str, Instant)>>,
-    budget: OnceLock<Arc<ScanBudget>>,
+    budget: Mutex<Option<Arc<ScanBudget>>>,
 }
 
 impl LeafProgress {
@@ -43,7 +43,13 @@ impl LeafProgress {
 
     /// Includes the plan and counters of `budget` in later reports.
     pub(super) fn watch(&self, budget: &Arc<ScanBudget>) {
-        self.budget.get_or_init(|| budget.clone());
+        *self.budget.lock() = Some(budget.clone());
+    }
+
+    /// Starts the wait of a request that was denied memory. Drops its budget, which would keep the memory.
+    pub(super) fn wait_for_memory(&self) {
+        *self.budget.lock() = None;
+        self.enter("memory");
     }
 
     /// Runs `work` and yields a serialized [`LeafProfile`] periodically. The last item has the final profile
@@ -67,7 +73,9 @@ impl LeafProgress {
         let ends = starts.iter().skip(1).map(|(_, start)| *start).chain([Instant::now()]);
         let stages = starts.iter().zip(ends).map(|((name, start), end)| StageTime::new(name, end - *start));
         let stages = stages.collect();
-        let Some(budget) = self.budget.get() else { return LeafProfile { stages, ..LeafProfile::default() } };
+        let Some(budget) = self.budget.lock().clone() else {
+            return LeafProfile { stages, ..LeafProfile::default() };
+        };
         let profile = budget.profile();
         let counters = Counters {
             segments: profile.count(Counter::Segments),

@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicU64;
 
 use oteld_columnar::batch::Batch;
 use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
-use oteld_columnar::scan::QueryMemory;
 use oteld_env::Env;
 use oteld_types::tombstone::Tombstones;
 use oteld_types::{Boot, LogPosition, LogPrefix, ReplicaId};
@@ -55,7 +54,6 @@ struct Handle {
     exporter: Arc<Exporter>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stop: watch::Sender<bool>,
-    query_memory: Arc<QueryMemory>,
 }
 
 impl Handle {
@@ -63,7 +61,6 @@ impl Handle {
         let flusher = Arc::new(Flusher::new(engine.clone()));
         let compactor = Arc::new(Compactor::new(engine.clone()));
         let tierer = Arc::new(Tierer::new(engine.clone(), flusher.clone(), compactor.clone()));
-        let bytes_max = engine.options.query_memory_bytes_max;
         Handle {
             eraser: Eraser {
                 engine: engine.clone(),
@@ -79,7 +76,6 @@ impl Handle {
             tierer,
             tasks: Mutex::default(),
             stop: watch::Sender::new(false),
-            query_memory: Arc::new(QueryMemory::new("storage.query_memory_bytes_max", bytes_max)),
         }
     }
 }
@@ -178,11 +174,6 @@ impl Store {
             self.spawn(maintenance::run_scrubber(engine.clone(), tierer.clone(), stop.subscribe()));
             self.spawn(maintenance::run_tiering(engine.clone(), tierer.clone(), stop.subscribe()));
         }
-    }
-
-    /// Returns the memory budget shared by all queries on this store.
-    pub fn query_memory(&self) -> &Arc<QueryMemory> {
-        &self.0.query_memory
     }
 
     /// Returns a description of the loss and its remedy if this replica has lost synced data and must no

@@ -1,86 +1,71 @@
 //! Resource limits and usage accounting for scans.
 
-use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use oteld_env::cancellation_point;
-use parking_lot::Mutex;
 
 use super::{Profile, ScanError};
-use crate::model::Tenant;
 
-/// Memory pool shared by all queries on a storage node or front node. Accounts for their intermediate and
-/// final results.
+/// The source of a query's memory, for its intermediate and final results.
+pub trait MemoryPool: Debug + Send + Sync {
+    /// Adds `bytes`, even if it fails, for a budget that then holds `own` bytes.
+    fn reserve(&self, bytes: u64, own: u64) -> Result<(), ScanError>;
+
+    fn release(&self, bytes: u64);
+
+    /// The most memory that one query can get, in bytes.
+    fn bytes_max(&self) -> u64;
+}
+
+/// A pool with only a limit: it has neither tenants nor a queue.
 #[derive(Debug)]
 pub struct QueryMemory {
     /// Name of the configuration key that sets `bytes_max`, for error messages.
     setting: &'static str,
     bytes_max: u64,
     bytes: AtomicU64,
-    /// The node's pool, if this is a tenant's share of it.
-    parent: Option<Arc<QueryMemory>>,
-    /// The shares that running queries use, by tenant and limit.
-    shares: Mutex<BTreeMap<(Tenant, u64), Weak<QueryMemory>>>,
 }
 
 impl QueryMemory {
     pub fn new(setting: &'static str, bytes_max: u64) -> Self {
-        QueryMemory { setting, bytes_max, bytes: AtomicU64::new(0), parent: None, shares: Mutex::default() }
-    }
-
-    /// Returns the pool for a tenant whose queries together may use `bytes_max` bytes of this pool; `None` means all of it.
-    pub fn share(self: &Arc<Self>, tenant: &Tenant, bytes_max: Option<u64>) -> Arc<Self> {
-        let Some(bytes_max) = bytes_max.filter(|bytes| *bytes < self.bytes_max) else { return self.clone() };
-        self.share_of(tenant.clone(), "otelctl tenant set --query-memory", bytes_max)
-    }
-
-    /// Returns the pool for rules and background jobs. Together they may use half of this pool, so the rest remains for the
-    /// queries of clients.
-    pub fn internal_share(self: &Arc<Self>) -> Arc<Self> {
-        // No tenant of a client has a slash in its name.
-        self.share_of(Tenant::new("/"), self.setting, self.bytes_max / 2)
-    }
-
-    fn share_of(self: &Arc<Self>, tenant: Tenant, setting: &'static str, bytes_max: u64) -> Arc<Self> {
-        let mut shares = self.shares.lock();
-        shares.retain(|_, share| share.strong_count() > 0);
-        let slot = shares.entry((tenant, bytes_max)).or_default();
-        let share = slot.upgrade().unwrap_or_else(|| {
-            let share = QueryMemory::new(setting, bytes_max);
-            Arc::new(QueryMemory { parent: Some(self.clone()), ..share })
-        });
-        *slot = Arc::downgrade(&share);
-        share
-    }
-
-    /// Adds `bytes`, even if it fails, for a query that then holds `own` bytes.
-    fn reserve(&self, bytes: u64, own: u64) -> Result<(), ScanError> {
-        let in_parent = self.parent.as_ref().map_or(Ok(()), |parent| parent.reserve(bytes, own));
-        let held = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
-        let QueryMemory { setting, bytes_max: limit, .. } = *self;
-        if held > limit {
-            if own > limit / 2 {
-                // Elsewhere it would not fit either.
-                Err(ScanError::TooLarge { limit, setting })
-            } else {
-                Err(ScanError::Busy { limit, setting })
-            }
-        } else {
-            in_parent
-        }
-    }
-
-    fn release(&self, bytes: u64) {
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if let Some(parent) = &self.parent {
-            parent.release(bytes);
-        }
+        QueryMemory { setting, bytes_max, bytes: AtomicU64::new(0) }
     }
 
     /// Returns the number of bytes currently reserved by all queries.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+}
+
+impl MemoryPool for QueryMemory {
+    fn reserve(&self, bytes: u64, own: u64) -> Result<(), ScanError> {
+        let held = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
+        if held > self.bytes_max {
+            return Err(ScanError::of_exhausted_pool(own, self.bytes_max, self.setting));
+        }
+        Ok(())
+    }
+
+    fn release(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+}
+
+impl ScanError {
+    /// Returns the error of a query that cannot wait for memory, and holds `own` bytes of a pool of `limit` bytes. With
+    /// more than half of the pool, a retry would probably fail too.
+    pub fn of_exhausted_pool(own: u64, limit: u64, setting: &'static str) -> Self {
+        if own > limit / 2 {
+            ScanError::TooLarge { limit, setting }
+        } else {
+            ScanError::Busy { limit, setting }
+        }
     }
 }
 
@@ -99,7 +84,7 @@ pub struct ScanBudget {
 struct Usage {
     rows: AtomicU64,
     bytes: AtomicU64,
-    memory: Arc<QueryMemory>,
+    memory: Arc<dyn MemoryPool>,
     /// Bytes that this query has reserved from `memory`.
     held: AtomicU64,
     /// The highest value of `held` so far.
@@ -179,7 +164,7 @@ impl ScanBudget {
     }
 
     /// Same as [`ScanBudget::new`], but reserves memory from the shared pool `memory`.
-    pub fn with_memory(rows_max: u64, bytes_max: u64, memory: Arc<QueryMemory>) -> Self {
+    pub fn with_memory(rows_max: u64, bytes_max: u64, memory: Arc<dyn MemoryPool>) -> Self {
         let (rows, bytes, held, peak, profile) = Default::default();
         let used = Arc::new(Usage { rows, bytes, memory, held, peak, profile });
         ScanBudget { rows_max, bytes_max, series_max: u64::MAX, partitions: 1, used }
@@ -242,8 +227,7 @@ impl ScanBudget {
     /// Reserves `bytes` of memory until the query ends. A cancellation point.
     ///
     /// # Errors
-    /// If the pool is exhausted: [`ScanError::TooLarge`] if this query uses more than half of it, otherwise
-    /// [`ScanError::Busy`].
+    /// [`ScanError::TooLarge`] if the query needs too much of the pool, or [`ScanError::Busy`] if other queries have it.
     pub fn reserve(&self, bytes: usize) -> Result<(), ScanError> {
         let memory = &self.used.memory;
         let bytes = bytes as u64;
@@ -263,7 +247,7 @@ impl ScanBudget {
 
     /// The size of the memory pool that this query shares with others, in bytes.
     pub fn memory_bytes_max(&self) -> usize {
-        usize::try_from(self.used.memory.bytes_max).unwrap_or(usize::MAX)
+        usize::try_from(self.used.memory.bytes_max()).unwrap_or(usize::MAX)
     }
 
     /// Returns an empty memory reservation, which can grow and is released on drop.
@@ -289,23 +273,5 @@ impl ScanBudget {
     /// Stored bytes read so far.
     pub fn bytes(&self) -> u64 {
         self.used.bytes.load(Ordering::Relaxed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tenant_share_and_pool_both_limit_memory() {
-        let pool = Arc::new(QueryMemory::new("pool", 100));
-        let query = |tenant| ScanBudget::with_memory(0, 0, pool.share(&Tenant::new(tenant), Some(60)));
-        let running = query("a");
-        running.reserve(50).unwrap();
-        assert!(matches!(query("a").reserve(20), Err(ScanError::Busy { limit: 60, .. })));
-        query("b").reserve(50).unwrap();
-        assert!(matches!(query("b").reserve(51), Err(ScanError::TooLarge { limit: 100, .. })));
-        drop(running);
-        assert_eq!(pool.bytes(), 0);
     }
 }

@@ -39,7 +39,7 @@ pub use crate::page::{
     StreamColumn, StreamField, StreamList, ValueRef,
 };
 pub use crate::series::{LabelSource, SeriesLabel};
-pub use budget::{MemoryReservation, QueryMemory, ScanBudget};
+pub use budget::{MemoryPool, MemoryReservation, QueryMemory, ScanBudget};
 pub use deletion::{DeletionMatcher, MatchSink};
 pub use ha_selection::{HA_REACH_NANOS_MAX, select_ha_replicas};
 pub use predicate::{KeyPattern, ListedSegments, Predicate, ValueTest};

@@ -182,15 +182,16 @@ impl GroupBackend {
     pub(super) async fn run_after_deletions<T: Send, F: Future<Output = Result<T, QueryError>> + Send>(
         &self,
         view: &TenantView,
-        query: impl Fn() -> F + Send,
+        query: impl Fn() -> F + Send + Sync,
     ) -> Result<T, QueryError> {
         let known = self.last_deletion(view);
-        let result = self.run(query()).await?;
+        let read = &self.ruler.data.read;
+        let result = self.run(async { read.queue_for_memory(view, &query).await? }).await?;
         if self.last_deletion(view) <= known {
             return Ok(result);
         }
         drop(result);
-        self.run(query()).await
+        self.run(async { read.queue_for_memory(view, &query).await? }).await
     }
 
     /// Returns the id of the latest deletion request of any tenant in a view.

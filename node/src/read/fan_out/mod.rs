@@ -21,7 +21,7 @@ use oteld_api::data::PARTIAL_WARNING_PREFIX;
 use oteld_cluster::state::Feature;
 use oteld_columnar::model::split::common_divisor;
 use oteld_columnar::model::{Resolution, Shard, Signal, Tenant};
-use oteld_columnar::scan::{QueryMemory, ScanBudget};
+use oteld_columnar::scan::ScanBudget;
 use oteld_env::{Clock, Env, Priority, Stage, Stages, Tasks};
 use oteld_query::promql::rollup::{RollupPolicy, RollupTier};
 use oteld_query::traceql::ShardSample;
@@ -35,6 +35,7 @@ use crate::cluster_view::ClusterView;
 use crate::peers::READ_BARRIER_TIMEOUT;
 use crate::peers::connections::Peers;
 use crate::peers::selector::ReplicaSelector;
+use crate::quota::{PoolShare, QueryPool};
 use crate::read::leaf_client::{LeafClient, LeafOptions, LeafResponses, QueryDeadline};
 use crate::read::metric_reads::MetricReads;
 use crate::read::profile::{record_warnings, time_stage};
@@ -56,7 +57,7 @@ pub struct FanOut {
     selector: Arc<ReplicaSelector>,
     small_queries: Arc<SmallQueries>,
     limits: Limits,
-    memory: Arc<QueryMemory>,
+    memory: Arc<QueryPool>,
     metric_reads: Arc<MetricReads>,
     is_internal: bool,
 }
@@ -101,7 +102,7 @@ impl FanOut {
             view,
             transport,
             small_queries: Arc::new(SmallQueries::new()),
-            memory: Arc::new(QueryMemory::new("query.memory_bytes_max", limits.memory_bytes_max)),
+            memory: QueryPool::new("query.memory_bytes_max", limits.memory_bytes_max),
             limits,
             is_internal: false,
         }
@@ -120,7 +121,7 @@ impl FanOut {
     }
 
     /// Returns the memory pool for query results on this front node.
-    pub fn memory(&self) -> &Arc<QueryMemory> {
+    pub fn memory(&self) -> &Arc<QueryPool> {
         &self.memory
     }
 
@@ -229,14 +230,12 @@ impl FanOut {
 
 #[async_trait]
 impl LeafClient for FanOut {
-    fn budget(&self, tenant: &TenantView) -> Arc<ScanBudget> {
-        let memory = if self.is_internal {
-            self.memory.internal_share()
-        } else {
-            let tenant = tenant.strictest(|tenant| self.memory_limit(tenant));
-            self.memory.share(tenant, self.memory_limit(tenant))
-        };
-        Arc::new(ScanBudget::with_memory(u64::MAX, u64::MAX, memory))
+    fn memory_share(&self, tenant: &TenantView) -> Option<PoolShare> {
+        if self.is_internal {
+            return Some(self.memory.internal_share());
+        }
+        let tenant = tenant.strictest(|tenant| self.memory_limit(tenant));
+        Some(self.memory.share(tenant, self.memory_limit(tenant)))
     }
 
     fn layout_start_unix_nano(&self, time_unix_nano: u64) -> u64 {

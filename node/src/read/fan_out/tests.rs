@@ -190,7 +190,7 @@ async fn internal_queries_leave_half_of_the_memory_to_clients() {
     let [first, second] = ["a", "b"].map(Tenant::new).map(TenantView::whole);
     let running = internal.budget(&first);
     running.reserve(half).unwrap();
-    assert!(internal.budget(&second).reserve(1).is_err());
+    assert!(internal.budget(&second).reserve(half / 4).is_err());
     clients.budget(&first).reserve(half).unwrap();
 
     let request = TenantsRequest { signal: Signal::Logs }.into();
