@@ -5,7 +5,7 @@ use axum::extract::{FromRequest, RawForm, Request};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method, Uri};
 
-const FORM_TYPE: &str = "application/x-www-form-urlencoded";
+pub(crate) const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 
 /// Determines which bodies an API reads as a form, and whether the form or the URL takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -220,7 +220,7 @@ const MAY_IMPORT: &[(&str, &[(&str, &str)])] = &[
             ("mcp", "tenancy rejection read"),
             (
                 "server",
-                "config tls telemetry lease cluster_view readiness peers rejection auth quota storage metadata_sync write read jobs derived moves gatherer admin deletion usage doctor edit alerting mcp console",
+                "config tls telemetry lease cluster_view readiness peers parameters rejection auth quota storage metadata_sync write read jobs derived moves gatherer admin deletion usage doctor edit alerting mcp console",
             ),
             ("demo", "config telemetry gatherer edit"),
             ("dev", "config output signals telemetry server demo"),

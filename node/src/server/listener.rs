@@ -11,7 +11,7 @@ use axum::Router;
 use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use oteld_env::{Conn, Env};
@@ -21,8 +21,11 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 use tracing::{debug, warn};
 
+use super::connection_memory::{REQUEST_BYTES, UPLOAD_BYTES};
 use super::connections::{ConnectionPermit, Connections};
+use super::long_urls::{LongUrls, ShortenedConnection};
 use crate::auth::AuditLog;
+use crate::rejection::reject;
 use crate::tls::{Audience, Tls};
 
 /// Backoff after a failed `accept`, usually from file descriptor exhaustion. Prevents a busy loop.
@@ -45,6 +48,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// all requests that its peers have meanwhile sent and cancelled. At h2's default of 20, which protects the client
 /// listeners from rapid reset attacks, it would close the connection and fail the other requests on it.
 const NODE_PENDING_RESETS_MAX: usize = 4096;
+
+/// Limit on the URL and the headers of an HTTP/2 request. A larger one gets status 431. With a higher limit, a URL could exceed
+/// what the `http` crate can represent, and h2 would reset the stream instead.
+const HTTP2_HEAD_BYTES_MAX: u32 = 64 << 10;
 
 /// The TLS settings of a listener.
 #[derive(Clone)]
@@ -140,24 +147,15 @@ async fn serve_connection(
     stop: CancellationToken,
 ) {
     let place = Arc::new(place);
-    let started = place.clone();
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        let mut router = router.clone();
-        let guard = started.request();
-        request.extensions_mut().insert(address);
-        async move {
-            let response: Response<Body> = router.call(request).await?;
-            // The request stays in flight until its response is sent or dropped.
-            Ok::<_, Infallible>(response.map(|body| guard.until_sent(body)))
-        }
-    });
-    let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(None);
-    builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_TIMEOUT);
-    if audience == Audience::Nodes {
-        builder.http2().max_pending_accept_reset_streams(NODE_PENDING_RESETS_MAX);
+    let urls = Arc::new(LongUrls::default());
+    let handler = Handler { router, address, audience, place: place.clone(), urls: urls.clone() };
+    if audience == Audience::Clients {
+        urls.expect_request();
     }
-    let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(place.watch(conn)), service));
+    let builder = http_builder(audience, place.has_large_buffers());
+    let conn = TokioIo::new(ShortenedConnection::new(place.watch(conn), urls));
+    let service = service_fn(move |request: Request<Incoming>| handler.clone().handle(request));
+    let mut serving = pin!(builder.serve_connection_with_upgrades(conn, service));
     let mut is_stopping = false;
     let mut is_needed = false;
     loop {
@@ -184,6 +182,64 @@ async fn serve_connection(
                     return;
                 }
             }
+        }
+    }
+}
+
+fn http_builder(audience: Audience, has_large_buffers: bool) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(None);
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_AFTER).keep_alive_timeout(PING_TIMEOUT);
+    builder.http2().max_header_list_size(HTTP2_HEAD_BYTES_MAX);
+    if audience == Audience::Nodes {
+        builder.http2().max_pending_accept_reset_streams(NODE_PENDING_RESETS_MAX);
+    }
+    if !has_large_buffers {
+        let window = UPLOAD_BYTES as u32;
+        builder.http2().initial_connection_window_size(window).initial_stream_window_size(window);
+    }
+    builder
+}
+
+/// Passes the requests of one connection to its router.
+#[derive(Clone)]
+struct Handler {
+    router: Router,
+    address: SocketAddr,
+    audience: Audience,
+    place: Arc<ConnectionPermit>,
+    urls: Arc<LongUrls>,
+}
+
+impl Handler {
+    /// The request counts as begun when this returns, before the connection is read again.
+    fn handle(
+        self,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + Send {
+        let Handler { mut router, address, audience, place, urls } = self;
+        let guard = place.request();
+        let is_client = audience == Audience::Clients;
+        let may_precede_long_url = is_client && request.version() <= Version::HTTP_11;
+        // The streams of nodes are silent for long without having stalled.
+        let mut request =
+            request.map(|body| if is_client { place.watch_body(Body::new(body)) } else { Body::new(body) });
+        request.extensions_mut().insert(address);
+        let restored = urls.restore(&mut request);
+        async move {
+            let response = match restored {
+                Ok(parameter_bytes) => {
+                    let _charge = place.charge(REQUEST_BYTES + parameter_bytes);
+                    router.call(request).await?
+                }
+                Err(error) => reject(request, StatusCode::URI_TOO_LONG, &error.to_string()).await,
+            };
+            // After an informational status, the connection has another protocol.
+            if may_precede_long_url && !place.has_unread_body() && !response.status().is_informational() {
+                urls.expect_request();
+            }
+            // The request stays in flight until its response is sent or dropped.
+            Ok(response.map(|body| guard.until_sent(body)))
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Node lifecycle: assembles the components for the node's roles, and starts and stops them in order.
 
+pub mod connection_memory;
 pub mod connections;
+mod long_urls;
 pub mod listener;
 pub mod health;
 mod cluster_metrics;
@@ -36,6 +38,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use self::connection_memory::ConnectionMemory;
 use self::front::Front;
 use self::node_metrics::NodeMetrics;
 use self::security::Security;
@@ -100,6 +103,7 @@ pub struct Node {
     stop: CancellationToken,
     security: Arc<Security>,
     client_routes: Vec<(SocketAddr, axum::Router)>,
+    connection_memory: Arc<ConnectionMemory>,
     servers: Vec<JoinHandle<()>>,
 }
 
@@ -177,6 +181,7 @@ impl Node {
             stop: stop.clone(),
             security,
             client_routes: Vec::new(),
+            connection_memory: ConnectionMemory::new(config.listen.connection_bytes_max as usize),
             servers: Vec::new(),
         };
         let service =

@@ -312,8 +312,10 @@ impl Inner {
         let sockets = self.sockets.lock();
         let full = sockets.iter().filter(|socket| socket.is_full());
         problems.extend(full.map(|socket| {
-            let Connections { what, max, .. } = &**socket;
-            format!("all {max} connections for {what} are in use; raise `listen.connections_max`")
+            let what = socket.what;
+            format!(
+                "the connections for {what} are at their limit; add memory, or set `listen.connections_max`"
+            )
         }));
         problems
     }

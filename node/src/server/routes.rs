@@ -14,6 +14,7 @@ use oteld_api::openapi;
 use oteld_api::usage::{CLUSTER_USAGE_PATH, SIZE_LIMIT_PATH};
 use oteld_types::policy::Scope;
 
+use super::connection_memory::ConnectionMemory;
 use super::connections::{self, Connections};
 use super::front::Front;
 use super::listener::{self, ListenerTls};
@@ -122,13 +123,14 @@ impl Node {
         if address.is_empty() {
             return Ok(None);
         }
-        let max = match self.config.listen.connections_max {
-            0 => connections::connections_max(),
-            max => max,
-        };
-        let connections = Connections::new(what, max);
-        self.metrics.watch(connections.clone());
         let audience = if key == NODE_LISTENER { Audience::Nodes } else { Audience::Clients };
+        let (max, memory) = match (self.config.listen.connections_max, audience) {
+            (0, Audience::Clients) => (connections::connections_max(), self.connection_memory.clone()),
+            (0, Audience::Nodes) => (connections::connections_max(), ConnectionMemory::unlimited()),
+            (max, _) => (max, ConnectionMemory::unlimited()),
+        };
+        let connections = Connections::new(what, max.min(memory.connections_max()), memory);
+        self.metrics.watch(connections.clone());
         let audit = &self.security.auth.audit;
         let transport = if self.security.tls.is_some() { Transport::Tls } else { Transport::Plaintext };
         let tls = self.security.tls.clone().map(|tls| {

@@ -25,6 +25,7 @@ mod full_disks;
 mod golden;
 mod import;
 mod completeness;
+mod large_queries;
 mod limits;
 mod mcp;
 mod membership;
