@@ -2,11 +2,15 @@
 //!
 //! A request that does not fit is rejected as a whole, with a retry delay. Some clients never retry, so a
 //! request first waits briefly for memory: when its body starts to arrive, and again before it is decoded.
+//!
+//! A part of the budget is only for tenants that hold little of it, so the flood of one tenant refuses no other.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use oteld_columnar::model::Tenant;
 use thiserror::Error;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
@@ -34,6 +38,12 @@ const HELD_WAITING_MAX: usize = 64 << 10;
 /// Keeps `1 / DECODE_RESERVE_DIVISOR` of the memory budget free for decoding. Otherwise incoming bodies could
 /// fill the budget, and none could be decoded.
 const DECODE_RESERVE_DIVISOR: usize = 4;
+
+/// Decoding in turn leaves `1 / TENANT_RESERVE_DIVISOR` of the budget free for the requests of other tenants.
+const TENANT_RESERVE_DIVISOR: usize = 8;
+
+/// While another tenant waits, a tenant with more than `1 / CONTENDED_SHARE_DIVISOR` of the budget starts no request.
+const CONTENDED_SHARE_DIVISOR: usize = 4;
 
 /// Admission control limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,13 +93,47 @@ pub struct Admission {
     used: AtomicUsize,
     /// Notified whenever memory is released.
     freed: Notify,
+    tenants: std::sync::Mutex<TenantShares>,
+    /// The requests that wait for memory.
+    waiting: AtomicUsize,
+    admitted: AtomicU64,
+    overloaded: AtomicU64,
+    too_large: AtomicU64,
+}
+
+/// The tenants that have tickets, with the number of these.
+type TenantShares = BTreeMap<Tenant, (usize, Arc<TenantShare>)>;
+
+/// The requests of one tenant.
+#[derive(Debug, Default)]
+struct TenantShare {
+    used: AtomicUsize,
+    waiting: AtomicUsize,
     /// FIFO queues of requests waiting for memory to receive a body, and to decode one. Only the head of each
     /// queue holds the lock, so releasing memory does not wake the other waiters.
     first_body: Mutex<()>,
     first_decoding: Mutex<()>,
-    admitted: AtomicU64,
-    overloaded: AtomicU64,
-    too_large: AtomicU64,
+}
+
+/// Counts a request as waiting until it is dropped.
+struct Waiting<'a>(&'a Admission, &'a TenantShare);
+
+impl<'a> Waiting<'a> {
+    fn begin(admission: &'a Admission, share: &'a TenantShare) -> Self {
+        share.waiting.fetch_add(1, Ordering::Relaxed);
+        admission.waiting.fetch_add(1, Ordering::Relaxed);
+        Waiting(admission, share)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let Waiting(admission, share) = *self;
+        admission.waiting.fetch_sub(1, Ordering::Relaxed);
+        share.waiting.fetch_sub(1, Ordering::Relaxed);
+        // Other tenants may have waited only for this request.
+        admission.freed.notify_waiters();
+    }
 }
 
 /// A snapshot of the admission control counters.
@@ -111,8 +155,8 @@ impl Admission {
             options,
             used: AtomicUsize::new(0),
             freed: Notify::new(),
-            first_body: Mutex::default(),
-            first_decoding: Mutex::default(),
+            tenants: std::sync::Mutex::default(),
+            waiting: AtomicUsize::new(0),
             admitted: AtomicU64::new(0),
             overloaded: AtomicU64::new(0),
             too_large: AtomicU64::new(0),
@@ -123,11 +167,21 @@ impl Admission {
         self.options
     }
 
-    /// Creates an empty memory reservation for one request.
+    /// Same as [`Admission::ticket_for`] the default tenant.
     pub fn ticket(self: &Arc<Self>) -> Ticket {
+        self.ticket_for(&Tenant::default())
+    }
+
+    /// Creates an empty memory reservation for one request of `tenant`.
+    pub fn ticket_for(self: &Arc<Self>, tenant: &Tenant) -> Ticket {
         self.admitted.fetch_add(1, Ordering::Relaxed);
+        let mut tenants = self.tenants();
+        let (tickets, share) = tenants.entry(tenant.clone()).or_default();
+        *tickets += 1;
         Ticket {
             admission: self.clone(),
+            tenant: tenant.clone(),
+            share: share.clone(),
             held: 0,
             unspent: 0,
             arrived: Instant::now(),
@@ -150,34 +204,8 @@ impl Admission {
         self.options.message_bytes_max.saturating_mul(EXPANSION_MAX).min(self.options.memory_bytes_max)
     }
 
-    /// Reserves `bytes` if total usage then stays within `most`. Returns whether it succeeded.
-    fn try_reserve(&self, bytes: usize, most: usize) -> bool {
-        let taken = self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-            let fits = |used: &usize| *used <= most || oteld_env::mutant("admission-skipped");
-            used.checked_add(bytes).filter(fits)
-        });
-        taken.is_ok()
-    }
-
-    fn release(&self, bytes: usize) {
-        if bytes > 0 {
-            self.used.fetch_sub(bytes, Ordering::Relaxed);
-            self.freed.notify_waiters();
-        }
-    }
-
-    /// Waits behind earlier requests in `queue`, then until [`Admission::try_reserve`] succeeds.
-    async fn reserve_queued(&self, queue: &Mutex<()>, bytes: usize, most: usize) {
-        let _first = queue.lock().await;
-        loop {
-            let mut freed = std::pin::pin!(self.freed.notified());
-            // Register before checking, so that no release is missed.
-            freed.as_mut().enable();
-            if self.try_reserve(bytes, most) {
-                return;
-            }
-            freed.await;
-        }
+    fn tenants(&self) -> MutexGuard<'_, TenantShares> {
+        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn overloaded(&self) -> AdmitError {
@@ -190,6 +218,8 @@ impl Admission {
 #[derive(Debug)]
 pub struct Ticket {
     admission: Arc<Admission>,
+    tenant: Tenant,
+    share: Arc<TenantShare>,
     held: usize,
     unspent: usize,
     arrived: Instant,
@@ -205,13 +235,11 @@ impl Ticket {
     /// Same as [`Ticket::charge`].
     pub async fn charge_body(&mut self, bytes: usize) -> Result<(), AdmitError> {
         if bytes > self.unspent {
-            let most = self.admission.options.memory_bytes_max;
             let step = self.step(bytes - self.unspent)?;
-            // A single body may exceed this limit if it is the only one in flight.
-            let most = (most - most / DECODE_RESERVE_DIVISOR).max(self.held + step);
-            let admission = self.admission.clone();
+            let most = self.limit_with_reserve(DECODE_RESERVE_DIVISOR, step);
+            let share = self.share.clone();
             let taken = if self.held < HELD_WAITING_MAX {
-                self.reserve_or_wait(&admission.first_body, step, most).await
+                self.reserve_or_wait(&share.first_body, step, most).await
             } else {
                 self.reserve_now(step, most)
             };
@@ -235,8 +263,9 @@ impl Ticket {
             .min(self.admission.request_bytes_max().saturating_sub(self.held))
             .saturating_sub(self.unspent);
         if needed > 0 {
-            let admission = self.admission.clone();
-            self.reserve_or_wait(&admission.first_decoding, needed, options.memory_bytes_max).await;
+            let share = self.share.clone();
+            let most = self.limit_with_reserve(TENANT_RESERVE_DIVISOR, needed);
+            self.reserve_or_wait(&share.first_decoding, needed, most).await;
         }
     }
 
@@ -244,7 +273,7 @@ impl Ticket {
     pub fn release_unused(&mut self) {
         let unspent = std::mem::take(&mut self.unspent);
         self.held -= unspent;
-        self.admission.release(unspent);
+        self.release(unspent);
     }
 
     /// Bytes that this request has charged to the budget so far.
@@ -268,15 +297,36 @@ impl Ticket {
         self.arrived.elapsed()
     }
 
-    /// Adds `bytes` to this reservation if total usage then stays within `most`. Returns whether it
-    /// succeeded.
+    /// Returns the total usage that leaves `1 / divisor` of the budget free. A request that grows by `bytes` may exceed
+    /// that if it is the only one in flight.
+    fn limit_with_reserve(&self, divisor: usize, bytes: usize) -> usize {
+        let all = self.admission.options.memory_bytes_max;
+        (all - all / divisor).max(self.held + bytes)
+    }
+
+    /// Adds `bytes` to this reservation if total usage then stays within `most`, or if the tenant then holds no more than
+    /// remains free. Returns whether it succeeded.
     fn reserve_now(&mut self, bytes: usize, most: usize) -> bool {
-        let taken = self.admission.try_reserve(bytes, most);
-        if taken {
+        let Ticket { admission, share, .. } = &*self;
+        let all = admission.options.memory_bytes_max;
+        let own = share.used.load(Ordering::Relaxed);
+        if self.held == 0
+            && own > all / CONTENDED_SHARE_DIVISOR
+            && admission.waiting.load(Ordering::Relaxed) > share.waiting.load(Ordering::Relaxed)
+        {
+            return false;
+        }
+        let most = most.max(all.saturating_sub(own + bytes));
+        let taken = admission.used.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+            let fits = |used: &usize| *used <= most || oteld_env::mutant("admission-skipped");
+            used.checked_add(bytes).filter(fits)
+        });
+        if taken.is_ok() {
+            share.used.fetch_add(bytes, Ordering::Relaxed);
             self.held += bytes;
             self.unspent += bytes;
         }
-        taken
+        taken.is_ok()
     }
 
     /// Like [`Ticket::reserve_now`], but waits for memory, up to [`AdmitOptions::memory_wait_max`] per
@@ -287,13 +337,34 @@ impl Ticket {
         }
         let began = Instant::now();
         let deadline = began + self.admission.options.memory_wait_max.saturating_sub(self.waited);
-        let taken = timeout_at(deadline, self.admission.reserve_queued(queue, bytes, most)).await.is_ok();
+        let taken = timeout_at(deadline, self.reserve_queued(queue, bytes, most)).await.is_ok();
         self.waited += began.elapsed();
-        if taken {
-            self.held += bytes;
-            self.unspent += bytes;
-        }
         taken
+    }
+
+    /// Waits behind earlier requests in `queue`, then until [`Ticket::reserve_now`] succeeds.
+    async fn reserve_queued(&mut self, queue: &Mutex<()>, bytes: usize, most: usize) {
+        let admission = self.admission.clone();
+        let share = self.share.clone();
+        let _waiting = Waiting::begin(&admission, &share);
+        let _first = queue.lock().await;
+        loop {
+            let mut freed = std::pin::pin!(admission.freed.notified());
+            // Register before checking, so that no release is missed.
+            freed.as_mut().enable();
+            if self.reserve_now(bytes, most) {
+                return;
+            }
+            freed.await;
+        }
+    }
+
+    fn release(&self, bytes: usize) {
+        if bytes > 0 {
+            self.share.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.admission.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.admission.freed.notify_waiters();
+        }
     }
 
     /// Charges `bytes` to the memory budget.
@@ -313,7 +384,7 @@ impl Ticket {
     #[cold]
     fn charge_step(&mut self, bytes: usize) -> Result<(), AdmitError> {
         let step = self.step(bytes - self.unspent)?;
-        if !self.reserve_now(step, self.admission.options.memory_bytes_max) {
+        if !self.reserve_now(step, self.limit_with_reserve(TENANT_RESERVE_DIVISOR, step)) {
             return Err(self.admission.overloaded());
         }
         self.unspent -= bytes;
@@ -355,7 +426,13 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.admission.release(self.held);
+        self.release(self.held);
+        let mut tenants = self.admission.tenants();
+        let (tickets, _) = tenants.get_mut(&self.tenant).expect("a tenant outlives its tickets");
+        *tickets -= 1;
+        if *tickets == 0 {
+            tenants.remove(&self.tenant);
+        }
     }
 }
 
@@ -436,6 +513,45 @@ mod tests {
         let mut ticket = admission.ticket();
         ticket.charge_body(900_000).await.unwrap();
         assert!(admission.ticket().charge_body(1).await.is_err());
+    }
+
+    /// Returns tickets of one tenant that hold all memory that it can get.
+    fn flood(admission: &Arc<Admission>) -> Vec<Ticket> {
+        let admit = || {
+            let mut ticket = admission.ticket_for(&Tenant::new("flood"));
+            ticket.charge(25_000).is_ok().then_some(ticket)
+        };
+        Vec::from_iter(std::iter::from_fn(admit))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_leaves_memory_for_small_requests_of_other_tenants() {
+        let admission = admission();
+        let flood = flood(&admission);
+        assert_eq!(admission.snapshot().used_bytes, 875_000);
+        let mut quiet = admission.ticket_for(&Tenant::new("quiet"));
+        quiet.charge_body(5_000).await.unwrap();
+        quiet.wait_for_decoding(5_000, false).await;
+        quiet.charge(30_000).unwrap();
+        assert_eq!(quiet.age(), Duration::ZERO);
+        drop((flood, quiet));
+        assert!(admission.tenants().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_does_not_take_memory_that_another_tenant_awaits() {
+        let admission = admission();
+        let mut running = flood(&admission);
+        let mut quiet = admission.ticket_for(&Tenant::new("quiet"));
+        let replace_requests = async {
+            for _ in 0..20 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                running.pop();
+                running.extend(flood(&admission));
+            }
+        };
+        let (charged, ()) = tokio::join!(quiet.charge_body(200_000), replace_requests);
+        charged.unwrap();
     }
 
     #[test]

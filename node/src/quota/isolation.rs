@@ -2,11 +2,12 @@
 //! batch queues and the WAL. This needs no configured limits.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
 
 /// A tenant is protected from noisy tenants for this long after its last request.
 pub(super) const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,7 +56,42 @@ impl Load {
 /// A paced request's part of the window.
 pub(super) struct Slot<'a> {
     _permit: SemaphorePermit<'a>,
-    duration_max: Duration,
+    /// When the request returns it at the latest.
+    expires: Instant,
+}
+
+/// The running requests of the tenants that are not noisy.
+#[derive(Default)]
+pub(super) struct QuietRequests {
+    count: AtomicUsize,
+    none_left: Notify,
+}
+
+/// Counts as one of the [`QuietRequests`] until it is dropped.
+pub(super) struct QuietRequest<'a>(&'a QuietRequests);
+
+impl QuietRequests {
+    pub(super) fn enter(&self) -> QuietRequest<'_> {
+        self.count.fetch_add(1, Ordering::Relaxed);
+        QuietRequest(self)
+    }
+
+    /// Waits until there is none, but no longer than a paced request may hold `slot`. That keeps its minimum throughput.
+    pub(super) async fn give_way(&self, slot: &Slot<'_>) {
+        // Created before the check, so that no notification is missed.
+        let none_left = self.none_left.notified();
+        if self.count.load(Ordering::Relaxed) > 0 {
+            _ = timeout_at(slot.expires, none_left).await;
+        }
+    }
+}
+
+impl Drop for QuietRequest<'_> {
+    fn drop(&mut self) {
+        if self.0.count.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.0.none_left.notify_waiters();
+        }
+    }
 }
 
 /// Counts a request towards its tenant's load until it is dropped.
@@ -105,7 +141,7 @@ impl Lane {
         }
         let permit = self.window.acquire_many(weight.min(self.window_size) as u32).await.ok()?;
         let intervals = weight.div_ceil(self.window_size).min(INTERVALS_MAX);
-        Some(Slot { _permit: permit, duration_max: self.interval * intervals as u32 })
+        Some(Slot { _permit: permit, expires: Instant::now() + self.interval * intervals as u32 })
     }
 
     /// Runs a request. It holds its part of the window for a limited time, which guarantees the tenant a minimum
@@ -113,7 +149,7 @@ impl Lane {
     pub(super) async fn run<T>(&self, slot: Option<Slot<'_>>, request: impl Future<Output = T>) -> T {
         let mut request = pin!(request);
         if let Some(slot) = slot
-            && let Ok(output) = timeout(slot.duration_max, &mut request).await
+            && let Ok(output) = timeout_at(slot.expires, &mut request).await
         {
             return output;
         }

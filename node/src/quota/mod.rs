@@ -28,7 +28,9 @@ use self::classifier::Classifier;
 use self::discards::DiscardTable;
 pub use self::discards::{Discard, DiscardReason};
 pub(crate) use self::fair_queue::{FairQueue, Permit};
-use self::isolation::{InFlight, Lane};
+use self::isolation::{InFlight, Lane, QuietRequest, QuietRequests};
+pub(crate) use self::memory::Owner;
+pub use self::memory::{Account, PoolShare, QueryPool};
 use self::rate::RateLimiter;
 pub use self::writes::{Throttled, WritePermit};
 use crate::lease::Lease;
@@ -89,6 +91,7 @@ pub struct Tenants {
     discards: Mutex<DiscardTable>,
     cardinality: Cardinality,
     queries: FairQueue<Tenant>,
+    quiet_requests: QuietRequests,
     waiting_bytes: Semaphore,
 }
 
@@ -104,6 +107,8 @@ struct TenantState {
     writes: Lane,
     queries: Lane,
     waiting_bytes: Semaphore,
+    /// Limits the bytes of the paced writes that are running.
+    paced_bytes: Semaphore,
     /// The compiled rules, with the tenant and the rules that they were compiled from.
     redactor: Mutex<Option<(RedactorSource, Arc<Redactor>)>>,
 }
@@ -122,6 +127,7 @@ impl Tenants {
         let cardinality = Cardinality::new(options.memory);
         let queries = FairQueue::new(options.queries_max);
         let waiting_bytes = Semaphore::new(3 * options.waiting_bytes_max);
+        let quiet_requests = QuietRequests::default();
         Tenants {
             metadata,
             lease: None,
@@ -131,6 +137,7 @@ impl Tenants {
             discards,
             cardinality,
             queries,
+            quiet_requests,
             waiting_bytes,
         }
     }
@@ -196,6 +203,9 @@ impl Tenants {
                     writes,
                     queries,
                     waiting_bytes,
+                    paced_bytes: Semaphore::new(
+                        writes::RUNNING_WINDOWS_MAX * writes::WINDOW_BYTES_PER_CORE * cores,
+                    ),
                     redactor,
                 })
             });
@@ -209,6 +219,12 @@ impl Tenants {
             self.classifier.lock().observe(state);
         }
         in_flight
+    }
+
+    /// Makes the writes of noisy tenants give way to a request of the tenant with `state`, unless it is noisy itself.
+    fn protect(&self, state: &TenantState) -> Option<QuietRequest<'_>> {
+        let is_quiet = state.is_classified && !state.writes.is_noisy() && !state.queries.is_noisy();
+        is_quiet.then(|| self.quiet_requests.enter())
     }
 
     /// Discards idle tenants. Blocks.

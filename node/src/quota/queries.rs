@@ -47,6 +47,7 @@ impl Tenants {
         };
         state.usage.lock().queries += 1;
         let priority = if slot.is_some() { Priority::Low } else { Priority::Query };
+        let _protection = self.protect(&state);
         let started = Instant::now();
         let output = state.queries.run(slot, hold_until_work_ends(permit, priority.scope(query))).await;
         state.usage.lock().query_microseconds += started.elapsed().as_micros() as u64;

@@ -6,16 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_columnar::model::Tenant;
+use oteld_env::Priority;
 use oteld_types::policy::{Quota, Redactor};
 use parking_lot::Mutex;
 use thiserror::Error;
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::isolation::Slot;
 use super::rate::Cost;
 use super::{Discard, DiscardReason, TenantState, Tenants};
 
 /// The pacing window of a noisy tenant's writes, in uncompressed bytes per core.
 pub(super) const WINDOW_BYTES_PER_CORE: usize = 128 << 10;
+/// A noisy tenant's running writes have at most this many windows. If storage nodes delay them because their flushes lag, the
+/// tenant must slow down, or the nodes would soon refuse the writes of all tenants.
+pub(super) const RUNNING_WINDOWS_MAX: usize = 4;
 /// The fixed cost of a request, as the number of bytes that take the same time to process.
 const REQUEST_OVERHEAD_BYTES: usize = 16 << 10;
 
@@ -56,7 +62,7 @@ impl Tenants {
         };
         let mut permit =
             WritePermit { state: state.clone(), redactor: None, body_bytes, charged: Mutex::new(estimate) };
-        let mut slot = None;
+        let mut paced = None;
         if !delay.is_zero() || state.writes.is_noisy() {
             let refuse = || {
                 Discard::of_request(
@@ -75,15 +81,35 @@ impl Tenants {
                 state.usage.lock().delayed_writes += 1;
                 sleep(delay).await;
             }
-            let pacing = state.writes.pace(estimate[1] as usize + REQUEST_OVERHEAD_BYTES);
-            slot =
+            let pacing = self.pace_write(&state, estimate[1] as usize + REQUEST_OVERHEAD_BYTES);
+            paced =
                 timeout_at(deadline + self.options.write_wait_max / 4, pacing).await.map_err(|_| refuse())?;
         }
         self.confirm_metadata(wait_max.max(self.options.write_wait_max / 4)).await?;
         permit.redactor = self
             .redactor(tenant, &state)
             .map_err(|error| Discard::of_request(DiscardReason::Unavailable, error.0))?;
-        Ok(state.writes.run(slot, write(permit)).await)
+        let (slot, _running) = paced.unzip();
+        let _protection = self.protect(&state);
+        // A noisy tenant decodes at the priority of queries, and has batches of its own.
+        let priority = if slot.is_some() { Priority::Query } else { Priority::Normal };
+        Ok(state.writes.run(slot, priority.scope(write(permit))).await)
+    }
+
+    /// If the tenant is noisy, waits until a write of `bytes` may start. Returns its slot, and a permit to hold until it ends.
+    async fn pace_write<'a>(
+        &self,
+        state: &'a TenantState,
+        bytes: usize,
+    ) -> Option<(Slot<'a>, SemaphorePermit<'a>)> {
+        if !state.writes.is_noisy() {
+            return None;
+        }
+        let window_bytes = WINDOW_BYTES_PER_CORE * self.options.cores;
+        let running = state.paced_bytes.acquire_many(bytes.min(window_bytes) as u32).await.ok()?;
+        let slot = state.writes.pace(bytes).await?;
+        self.quiet_requests.give_way(&slot).await;
+        Some((slot, running))
     }
 
     /// Waits until the front has all redaction rules and deletions. Even a write that misses its quorum is stored, so none may
@@ -188,6 +214,54 @@ mod tests {
             let usage = tenants.usage()["default"];
             assert!((30_000..31_500).contains(&usage.received_items), "{usage:?}");
             assert_eq!(refusals.get() > 0, senders > 1, "a write waits before it is refused");
+        }
+    }
+
+    /// Runs a write that fills the pacing window and takes `duration`. Returns its priority, and how long it waited.
+    async fn large_write(tenants: &Tenants, tenant: &str, duration: Duration) -> (Priority, Duration) {
+        let arrived = Instant::now();
+        let write = async |_: WritePermit| {
+            let waited = arrived.elapsed();
+            sleep(duration).await;
+            (Priority::current(), waited)
+        };
+        let bytes = 2 * WINDOW_BYTES_PER_CORE - REQUEST_OVERHEAD_BYTES;
+        tenants.run_write(&Tenant::new(tenant), bytes, Duration::ZERO, write).await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_replicas_hold_back_a_flood_only_beside_another_tenant() {
+        const SLOW: Duration = Duration::from_millis(500);
+        let tenants = Tenants::with_policies(Policies::default());
+        let flood = || join_all((0..12).map(|_| large_write(&tenants, "flood", SLOW)));
+        assert_eq!(flood().await, [(Priority::Normal, Duration::ZERO); 12]);
+
+        let quiet = async {
+            sleep(SLOW / 2).await;
+            large_write(&tenants, "quiet", Duration::ZERO).await
+        };
+        large_write(&tenants, "quiet", Duration::ZERO).await;
+        let (flood, quiet) = tokio::join!(flood(), quiet);
+        assert_eq!(quiet, (Priority::Normal, Duration::ZERO));
+        let paced = Vec::from_iter(flood.iter().filter(|(priority, _)| *priority == Priority::Query));
+        assert!(paced.len() >= 10, "{flood:?}");
+        assert_eq!(
+            paced.iter().filter(|(_, waited)| *waited < SLOW).count(),
+            RUNNING_WINDOWS_MAX,
+            "{flood:?}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paced_write_gives_way_for_at_most_one_interval() {
+        for (quiet_ms, waited_ms) in [(10, 10), (1000, 25)] {
+            let tenants = Tenants::with_policies(Policies::default());
+            let state = tenants.state(&Tenant::new("flood"));
+            let _flood = Vec::from_iter((0..8).map(|_| tenants.enter(&state, &state.writes)));
+            let quiet = Tenant::new("quiet");
+            let query = tenants.run_query(&quiet, sleep(Duration::from_millis(quiet_ms)));
+            let (_, write) = tokio::join!(query, large_write(&tenants, "flood", Duration::ZERO));
+            assert_eq!(write, (Priority::Query, Duration::from_millis(waited_ms)));
         }
     }
 }

@@ -292,7 +292,7 @@ impl GroupBackend {
         let Ruler { env, receive, data, .. } = &*self.ruler;
         let bytes = message.len();
         let id = RequestId(env.random.next_u128());
-        let mut ticket = receive.admission.ticket();
+        let mut ticket = receive.admission.ticket_for(&Tenant::new(&self.id.tenant));
         ticket.wait_for_decoding(bytes, false).await;
         let occurrence = Occurrence { id, arrived_unix_nano: env.clock.now_unix_nanos() };
         let tenant = Tenant::new(&self.id.tenant);

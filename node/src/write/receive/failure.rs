@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use oteld_columnar::model::Tenant;
 use prost::Message;
 use serde_json::json;
 use tonic::metadata::MetadataValue;
@@ -52,6 +53,14 @@ impl Failure {
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         let failure = Failure::receive(Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE, message);
         Failure { reason: DiscardReason::Unavailable, retry_after: Some(RETRY_AFTER), ..failure }
+    }
+
+    /// Adds the tenant to the message of a refusal for lack of memory.
+    pub(super) fn of_tenant(self, Tenant(tenant): &Tenant) -> Self {
+        if self.reason != DiscardReason::Overloaded {
+            return self;
+        }
+        Failure { message: format!("cannot admit the request of tenant {tenant}: {}", self.message), ..self }
     }
 
     /// Whether the client may still be sending the request body.

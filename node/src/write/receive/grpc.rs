@@ -96,10 +96,11 @@ async fn export(
     body: &mut Body,
 ) -> Result<IngestOutcome, Failure> {
     let encoding = encoding_of(&head.headers)?;
-    let mut ticket = state.admission.ticket();
+    let export = Export::new(signal, Protocol::Grpc, encoding, head)?;
+    let mut ticket = state.admission.ticket_for(&export.tenant);
     let bytes_max = ticket.message_bytes_max().saturating_add(HEADER_BYTES);
-    let framed = receive(body, bytes_max, announced, &mut ticket, state.options.body_timeout).await?;
-    let (compressed, message) = unframe(framed)?;
+    let framed = receive(body, bytes_max, announced, &mut ticket, state.options.body_timeout).await;
+    let (compressed, message) = unframe(framed.map_err(|failure| failure.of_tenant(&export.tenant))?)?;
     let encoding = match (compressed, encoding) {
         (false, _) => Encoding::Identity,
         (true, Encoding::Identity) => {
@@ -108,8 +109,7 @@ async fn export(
         }
         (true, encoding) => encoding,
     };
-    let export = Export::new(signal, Protocol::Grpc, encoding, head)?;
-    state.export(export, message, ticket).await
+    state.export(Export { encoding, ..export }, message, ticket).await
 }
 
 fn encoding_of(headers: &HeaderMap) -> Result<Encoding, Failure> {

@@ -87,11 +87,12 @@ pub(super) async fn receive_export(
     head: &Parts,
     body: &mut Body,
 ) -> Result<IngestOutcome, Failure> {
-    let mut ticket = state.admission.ticket();
+    let mut ticket = state.admission.ticket_for(&export.tenant);
     let announced = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     ticket.check_message(announced.unwrap_or(0))?;
     let bytes_max = ticket.message_bytes_max();
-    let bytes = receive(body, bytes_max, |_| None, &mut ticket, state.options.body_timeout).await?;
+    let bytes = receive(body, bytes_max, |_| None, &mut ticket, state.options.body_timeout).await;
+    let bytes = bytes.map_err(|failure| failure.of_tenant(&export.tenant))?;
     state.export(export, bytes, ticket).await
 }
 

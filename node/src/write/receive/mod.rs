@@ -31,7 +31,7 @@ use oteld_cluster::state::{ClusterState, Feature};
 use oteld_columnar::batch::{SeriesCache, WriteRows};
 use oteld_columnar::model::identity::{records_id_of, request_id_of, request_id_of_key};
 use oteld_columnar::model::{Signal, Tenant};
-use oteld_env::{Clock, Random, Stage, Stages, Tasks};
+use oteld_env::{Clock, Priority, Random, Stage, Stages, Tasks, WriteInFlight};
 use oteld_ingest::admit::{Admission, Ticket};
 use oteld_ingest::decode::{self, DecodeContext, PushFormat, RemoteWriteOptions, WrittenCounts};
 pub use oteld_ingest::identity::CONTENT_VARIANT;
@@ -145,7 +145,7 @@ impl ReceiveState {
             Box::pin(self.export_admitted(Export { permit: Some(permit), ..export }, body, ticket))
         };
         match self.tenants.run_write(&tenant, bytes, age, write).await {
-            Ok(outcome) => outcome,
+            Ok(outcome) => outcome.map_err(|failure| failure.of_tenant(&tenant)),
             Err(throttled) => {
                 tokio::time::sleep(THROTTLED_DELAY).await;
                 Err(throttled.into())
@@ -160,7 +160,8 @@ impl ReceiveState {
         mut ticket: Ticket,
     ) -> Result<IngestOutcome, Failure> {
         let _whole = self.stages.time(Stage::Receive);
-        let _in_flight = oteld_env::WriteInFlight::begin();
+        // Queries do not yield to the writes of a noisy tenant, which have a lower priority.
+        let _in_flight = (Priority::current() == Priority::Normal).then(WriteInFlight::begin);
         let _pin = self.ingest.pin_tombstones();
         let count = self.metrics.of(export.signal, export.protocol);
         let is_compressed = export.encoding != Encoding::Identity;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use oteld_columnar::model::Signal;
-use oteld_env::{Env, bound};
+use oteld_env::{Env, Priority, bound};
 use oteld_types::ReplicaId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Cancelled requests are purged whenever the queue length is a multiple of this.
 const ABANDONED_EVERY: usize = 64;
 
-/// The batch queues, one for each signal and replica set. Cheap to clone.
+/// The batch queues, one for each signal, replica set and priority. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct BatchQueues(Arc<Inner>);
 
@@ -43,7 +43,8 @@ struct Inner {
     lingering: Mutex<BTreeMap<Signal, Linger<Shares>>>,
 }
 
-type QueueKey = (Signal, Vec<ReplicaId>);
+/// The last field is true for writes of a low priority, as of a noisy tenant. Storage nodes delay their batches first.
+type QueueKey = (Signal, Vec<ReplicaId>, bool);
 
 #[derive(Default)]
 struct BatchQueue {
@@ -113,7 +114,7 @@ impl BatchQueues {
         let mut shares = Shares::with_capacity(set_writes.len());
         let mut outcomes = FuturesUnordered::new();
         for (set, set_write) in set_writes {
-            let key = (signal, set);
+            let key = (signal, set, Priority::current() != Priority::Normal);
             let (done, outcome) = oneshot::channel();
             outcomes.push(self.outcome(key.clone(), set_write.parts.len(), outcome, deadline));
             shares.push((key, QueuedWrite { set_write, done, deadline }));
