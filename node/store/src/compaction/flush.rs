@@ -237,8 +237,10 @@ impl FlushTurn {
                 metas.iter().map(|meta| meta.id + 1).max().unwrap_or(0).max(manifest.next_segment);
             manifest.segments.extend(metas);
             manifest.wal_floor = wal_floor.max(manifest.wal_floor);
-            // WAL files may be deleted only after the resulting log gaps are durable.
-            apply_wal_retention(&engine.options, &state, manifest);
+            // WAL files may be deleted only after the resulting log gaps are durable. Even a full disk keeps these until
+            // the next flush: a peer that has yet to tail them would need a snapshot, for which it may lack the space.
+            let StoreOptions { wal_retention_bytes, wal_retention_files, .. } = engine.options;
+            retain_wal(wal_retention_bytes, wal_retention_files, &state, manifest);
             true
         };
         // A commit completes even if its caller is cancelled. It keeps the turn, or the next flush would repeat it.
@@ -265,9 +267,7 @@ impl FlushTurn {
     /// Deletes the WAL files retained for peers, to free the disk space that a flush needs.
     async fn release_retained_wal(self: &Arc<Self>) -> Result<(), StoreError> {
         let engine = self.engine.clone();
-        let change = move |manifest: &mut Manifest| {
-            apply_wal_retention(&engine.options, &engine.state.lock(), manifest)
-        };
+        let change = move |manifest: &mut Manifest| retain_wal(0, 0, &engine.state.lock(), manifest);
         if self.engine.commit(change, |_| ()).await?.is_some() {
             tracing::info!("the disk is full; deleting the WAL files retained for peers");
         }
@@ -298,14 +298,9 @@ impl FlushTurn {
     }
 }
 
-/// Records in `manifest` which flushed WAL files are retained for peers. If the disk is full none are,
-/// since peers can catch up from a snapshot. Returns true if more files became deletable.
-fn apply_wal_retention(options: &StoreOptions, state: &State, manifest: &mut Manifest) -> bool {
-    let (bytes, files) = if state.is_exhausted() {
-        (0, 0)
-    } else {
-        (options.wal_retention_bytes, options.wal_retention_files)
-    };
+/// Records in `manifest` which flushed WAL files are retained for peers, up to these limits. Returns true if more files
+/// became deletable.
+fn retain_wal(bytes: u64, files: usize, state: &State, manifest: &mut Manifest) -> bool {
     let (kept, gaps) = state.log.without_flushed(manifest.wal_floor, bytes, files);
     let is_more = kept > manifest.wal_kept;
     manifest.wal_kept = kept.max(manifest.wal_kept);

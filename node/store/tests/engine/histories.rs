@@ -320,6 +320,23 @@ async fn a_full_disk_releases_the_wal_retained_for_peers() {
 }
 
 #[tokio::test]
+async fn a_full_disk_keeps_flushed_wal_until_the_next_flush() {
+    let mut world = World::new(49);
+    world.options.wal_retention_bytes = 1 << 20;
+    world.options.min_free_bytes = 4 << 20;
+    let store = world.open().await;
+    let request = world.request();
+    world.append(&store, &request).await;
+    world.disk.set_capacity_bytes(2 << 20);
+    store.append(&world.request().batch(), &[0]).await.unwrap_err();
+    let shards = request.parts.iter().map(|(shard, _)| *shard).collect();
+    for can_tail in [true, false] {
+        store.flush().await.unwrap();
+        assert_eq!(store.tail(Default::default(), &shards, 9).await.is_ok(), can_tail);
+    }
+}
+
+#[tokio::test]
 async fn small_writes_do_not_hide_a_full_disk() {
     let mut world = World::new(47);
     world.options.min_free_bytes = 1 << 20;
