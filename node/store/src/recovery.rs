@@ -31,7 +31,8 @@ use crate::segment::location::objects_folder;
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::paths::{file_number, is_received, local_path};
 use crate::segment::set::SegmentSet;
-use crate::segment::{SegmentError, SegmentFile, SegmentMeta, is_missing_or_truncated};
+use crate::segment::trace_id_cache::TraceIdCache;
+use crate::segment::{BlockCache, SegmentError, SegmentFile, SegmentMeta, is_missing_or_truncated};
 use crate::wal::definitions::DefinitionLocation;
 use crate::wal::file::{self as wal_file, Group};
 use crate::wal::record::{Record, RecordError};
@@ -128,8 +129,8 @@ pub(crate) fn recover(env: &Env, options: &StoreOptions) -> Result<RecoveredStor
         ids: RequestIds::default(),
         memtable: rebuild.memtable,
         frozen: Vec::new(),
-        trace_id_cache: Arc::default(),
-        block_cache: Arc::default(),
+        trace_id_cache: Arc::new(TraceIdCache::new(options.segment_cache_bytes_max)),
+        block_cache: Arc::new(BlockCache::new(options.segment_cache_bytes_max)),
         write_times: Arc::new(WriteTimes::of_segments(&segments.0)),
         segments: Arc::new(segments),
         log: rebuild.log,
@@ -185,8 +186,8 @@ pub(crate) fn recover_lost(
         ids: RequestIds::default(),
         memtable: Memtable::default(),
         frozen: Vec::new(),
-        trace_id_cache: Arc::default(),
-        block_cache: Arc::default(),
+        trace_id_cache: Arc::new(TraceIdCache::new(options.segment_cache_bytes_max)),
+        block_cache: Arc::new(BlockCache::new(options.segment_cache_bytes_max)),
         write_times: Arc::default(),
         segments: Arc::default(),
         log: LogIndex::default(),

@@ -15,6 +15,12 @@ use parking_lot::Mutex;
 use super::file::SegmentFile;
 use super::{Segment, interner};
 
+/// Returns the capacity of the caches of series blocks and of trace ids, each, given that of the segment cache. They thus shrink
+/// with the node's memory budget.
+pub(super) fn auxiliary_bytes_max(segment_cache_bytes_max: usize) -> usize {
+    (segment_cache_bytes_max / 4).clamp(4 << 20, 16 << 20)
+}
+
 /// Size-bounded cache of the segment metadata of one store.
 #[derive(Debug)]
 pub(crate) struct SegmentCache {

@@ -13,11 +13,10 @@ use oteld_columnar::series::{
 use oteld_env::DiskFile;
 use roaring::RoaringBitmap;
 
+use super::cache::auxiliary_bytes_max;
 use super::directory::Section;
 use super::file::read_section;
 use super::{SegmentError, SegmentFile};
-
-const BLOCK_CACHE_BYTES_MAX: u64 = 16 << 20;
 
 /// The id and the checksum of a segment.
 type SegmentKey = [u64; 2];
@@ -27,9 +26,10 @@ type SegmentKey = [u64; 2];
 #[derive(Debug)]
 pub(crate) struct BlockCache(ByteCache<(SegmentKey, u64), SeriesColumns>);
 
-impl Default for BlockCache {
-    fn default() -> Self {
-        BlockCache(ByteCache::new(BLOCK_CACHE_BYTES_MAX))
+impl BlockCache {
+    /// Creates the cache of a store whose segment cache has `segment_cache_bytes_max`.
+    pub(crate) fn new(segment_cache_bytes_max: usize) -> Self {
+        BlockCache(ByteCache::new(auxiliary_bytes_max(segment_cache_bytes_max) as u64))
     }
 }
 

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use oteld_columnar::ByteCache;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::cache::auxiliary_bytes_max;
 use super::open::OpenSegment;
-
-/// Capacity of the cache in bytes.
-const BYTES_MAX: usize = 16 << 20;
 
 /// The windows whose segments may have spans of a trace: none, one, two adjacent ones, or all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,24 +62,27 @@ impl ComparisonKey {
 
 /// The cached comparisons of one store.
 #[derive(Debug)]
-pub(crate) struct TraceIdCache(ByteCache<ComparisonKey, Vec<TraceLocation>>);
-
-impl Default for TraceIdCache {
-    fn default() -> Self {
-        TraceIdCache(ByteCache::new(BYTES_MAX as u64))
-    }
+pub(crate) struct TraceIdCache {
+    entries: ByteCache<ComparisonKey, Vec<TraceLocation>>,
+    bytes_max: usize,
 }
 
 impl TraceIdCache {
+    /// Creates the cache of a store whose segment cache has `segment_cache_bytes_max`.
+    pub(crate) fn new(segment_cache_bytes_max: usize) -> Self {
+        let bytes_max = auxiliary_bytes_max(segment_cache_bytes_max);
+        TraceIdCache { entries: ByteCache::new(bytes_max as u64), bytes_max }
+    }
+
     pub(crate) fn get(&self, key: ComparisonKey) -> Option<Arc<Vec<TraceLocation>>> {
-        self.0.get(&key)
+        self.entries.get(&key)
     }
 
     /// Does nothing if `ids` would take more than a sixteenth of the cache.
     pub(crate) fn insert(&self, key: ComparisonKey, ids: Arc<Vec<TraceLocation>>) {
         let bytes = ids.capacity() * size_of::<TraceLocation>();
-        if bytes <= BYTES_MAX / 16 {
-            self.0.insert(key, ids, bytes);
+        if bytes <= self.bytes_max / 16 {
+            self.entries.insert(key, ids, bytes);
         }
     }
 }
@@ -92,13 +93,13 @@ mod tests {
 
     #[test]
     fn the_cache_stays_within_its_limit() {
-        let cache = TraceIdCache::default();
+        let cache = TraceIdCache::new(1 << 30);
         let ids = Arc::new(vec![([7; 16], TraceWindows::ALL); 25_000]);
         for key in (0..100).map(ComparisonKey) {
             cache.insert(key, ids.clone());
             assert!(cache.get(key).is_some());
             let cached = (0..100).filter_map(|key| cache.get(ComparisonKey(key)));
-            assert!(cached.count() * size_of_val(&ids[..]) <= BYTES_MAX);
+            assert!(cached.count() * size_of_val(&ids[..]) <= 16 << 20);
         }
         cache.insert(ComparisonKey(100), vec![([7; 16], TraceWindows::ALL); 50_000].into());
         assert!(cache.get(ComparisonKey(100)).is_none());
