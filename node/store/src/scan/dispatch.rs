@@ -143,8 +143,8 @@ impl ScanMetadata for Pin {
             if sources.deleted(Some(segment))?.is_some() {
                 return Ok(None);
             }
-            let loaded = segment.read().map_err(in_segment(segment))?;
-            let pages = loaded.pages_of(&scope.tenant, sources.shards(segment));
+            let directory = segment.directory().map_err(in_segment(segment))?;
+            let pages = directory.pages_of(&scope.tenant, sources.shards(segment));
             rows += pages.map(|(_, page)| page.rows).sum::<u64>();
         }
         Ok(Some(rows))

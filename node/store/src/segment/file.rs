@@ -30,6 +30,9 @@ const VERIFY_PREFETCH_BYTES: u64 = 8 << 20;
 /// A series index of less than this many bytes is prefetched with its dictionary.
 const SMALL_INDEX_BYTES: u64 = 4 << 20;
 
+/// A decoded dictionary is roughly this many times as large as its encoding.
+const DICTIONARY_EXPANSION: u64 = 8;
+
 /// A segment file with its page directory in memory; all other sections are read on demand.
 ///
 /// No file descriptor is kept between reads. Clients that send widely scattered timestamps can create far
@@ -147,6 +150,12 @@ impl SegmentFile {
     /// Returns the stored size of the definitions of the series or streams.
     pub(crate) fn definitions_bytes(&self) -> u64 {
         self.directory.definitions.len
+    }
+
+    /// Estimates roughly how much memory the dictionary of series or streams takes, in bytes, without reading it.
+    pub(crate) fn expected_dictionary_bytes(&self) -> u64 {
+        let unpacked_bytes = self.definitions_bytes().max(self.directory.compressed.unwrap_or_default());
+        unpacked_bytes.saturating_mul(DICTIONARY_EXPANSION)
     }
 
     /// Returns the byte range that a query reads first: the definitions, and a small series index, of which it

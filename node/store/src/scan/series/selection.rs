@@ -52,8 +52,7 @@ impl<'a> Sources<'a> {
     pub(super) fn metric_source(&self, index: usize) -> Result<MetricSource<'a>, ScanError> {
         cancellation_point();
         let Some(pinned) = self.buckets.get(index) else {
-            let segment = self.segments[index - self.buckets.len()];
-            return segment.read().map(MetricSource::Segment).map_err(in_segment(segment));
+            return self.read(self.segments[index - self.buckets.len()]).map(MetricSource::Segment);
         };
         let head = pinned.bucket.head(pinned.len, true);
         for (part, reason) in head.failures(pinned.len) {

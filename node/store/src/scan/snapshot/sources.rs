@@ -1,6 +1,6 @@
 //! Finds the memtable batches and segment pages of a pinned snapshot that a scan needs to read.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use foldhash::HashMap;
 use oteld_columnar::column::FormatError;
-use oteld_columnar::model::{Shard, Signal, Stream, StreamId, Window};
+use oteld_columnar::model::{Shard, Signal, Stream, StreamId, Window, weight};
 use oteld_columnar::page::OpenPage;
 use oteld_columnar::scan::{ColumnBatch, Counter, ScanBudget, ScanError, ScanScope, Times};
 use oteld_env::{DiskFile, cancellation_point};
@@ -33,6 +33,12 @@ const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
 /// With fewer pages, their share of a segment says little about a scan's selectivity.
 const MOSTLY_READ_PAGES_MIN: usize = 4;
+
+/// The dictionary of a smaller segment is not charged to the scan that loads it.
+const CHARGED_SEGMENT_BYTES_MIN: u64 = 1 << 20;
+
+/// A listing is not charged for so many streams, which it usually shares with the segment cache.
+const CACHED_STREAMS: usize = 1 << 14;
 
 /// The unit of decoding in a scan: the selected rows of one memtable batch, or one segment page.
 pub(crate) enum ScanChunk<'a> {
@@ -102,6 +108,28 @@ impl<'a> ScanChunk<'a> {
     }
 }
 
+/// The query memory of the dictionary that a scan has loaded last, released on drop. A
+/// [reservation](oteld_columnar::scan::MemoryReservation) in a `RefCell` would make [`Sources`] invariant in its lifetime.
+struct DictionaryCharge<'a> {
+    budget: &'a ScanBudget,
+    bytes: Cell<usize>,
+}
+
+impl DictionaryCharge<'_> {
+    fn replace(&self, bytes: usize) -> Result<(), ScanError> {
+        self.budget.release(self.bytes.replace(bytes));
+        self.budget.reserve(bytes)
+    }
+}
+
+impl Drop for DictionaryCharge<'_> {
+    fn drop(&mut self) {
+        if self.bytes.get() > 0 {
+            self.budget.release(self.bytes.get());
+        }
+    }
+}
+
 /// The memtable batches and segments that may contain rows for a scan's signal, tenant, shards and time
 /// range.
 pub(crate) struct Sources<'a> {
@@ -124,6 +152,7 @@ pub(crate) struct Sources<'a> {
     file: RefCell<Option<(u64, Arc<dyn DiskFile>)>>,
     /// The most recently loaded segment, cached because consecutive pages often belong to the same segment.
     last: RefCell<Option<(u64, Arc<Segment>)>>,
+    dictionary_charge: DictionaryCharge<'a>,
     /// The ids of the tiered segments in which pruning left most pages.
     mostly_read: RefCell<BTreeSet<u64>>,
     partition: Option<(ScanPartition, Overlaps)>,
@@ -215,6 +244,7 @@ impl<'a> Sources<'a> {
             narrowed,
             file: RefCell::default(),
             last: RefCell::default(),
+            dictionary_charge: DictionaryCharge { budget, bytes: Cell::new(0) },
             mostly_read: RefCell::default(),
             partition: None,
             deleted: RefCell::default(),
@@ -419,6 +449,18 @@ impl<'a> Sources<'a> {
         })
     }
 
+    /// Returns a segment with its dictionary, and charges the scan for a large one that is not cached. Otherwise concurrent
+    /// scans of a window with millions of series or resources could each hold another, outside all limits.
+    pub(crate) fn read<'s>(&self, segment: &'s OpenSegment) -> Result<LoadedSegment<'s>, ScanError> {
+        if segment.meta.info.bytes >= CHARGED_SEGMENT_BYTES_MIN && !segment.has_dictionary() {
+            let bytes = segment.directory().map_err(in_segment(segment))?.expected_dictionary_bytes();
+            // No query could avoid the dictionary, so it must not make one too large.
+            let bytes_max = self.budget.memory_bytes_max() / 8 / self.budget.partitions();
+            self.dictionary_charge.replace((bytes as usize).min(bytes_max))?;
+        }
+        segment.read().map_err(in_segment(segment))
+    }
+
     /// Returns the segment that contains `page`, loading its series or stream dictionary if needed.
     fn load_segment<'p, 's>(&self, page: &'p PageRef<'s>) -> Result<&'p LoadedSegment<'s>, ScanError> {
         if let Some(known) = page.loaded.get() {
@@ -428,7 +470,7 @@ impl<'a> Sources<'a> {
         let last = self.last.borrow().clone().filter(|(last, _)| *last == id);
         let reading = match last {
             Some((_, segment)) => page.segment.loaded(segment),
-            None => read(page.segment)?,
+            None => self.read(page.segment)?,
         };
         *self.last.borrow_mut() = Some((id, reading.segment().clone()));
         Ok(page.loaded.get_or_init(|| reading))
@@ -467,8 +509,18 @@ impl<'a> Sources<'a> {
     /// partly out of range and may have a stream that was not found elsewhere.
     pub(crate) fn streams(&self) -> Result<Vec<Arc<Stream>>, ScanError> {
         let mut found: HashMap<StreamId, Arc<Stream>> = HashMap::default();
-        let add = |found: &mut HashMap<_, _>, stream: &Arc<Stream>| {
-            found.entry(stream.id).or_insert_with(|| stream.clone());
+        let mut memory = self.budget.reservation();
+        let bytes = Cell::new(0_usize);
+        let add = |found: &mut HashMap<StreamId, Arc<Stream>>, stream: &Arc<Stream>| {
+            let is_charged = found.len() >= CACHED_STREAMS;
+            if let Entry::Vacant(vacant) = found.entry(stream.id) {
+                if is_charged {
+                    bytes.update(|bytes| {
+                        bytes + 2 * size_of::<(StreamId, Arc<Stream>)>() + weight::of_stream(stream)
+                    });
+                }
+                vacant.insert(stream.clone());
+            }
         };
         let mut prefetch = self.start_prefetch();
         let mut partial = Vec::new();
@@ -479,9 +531,10 @@ impl<'a> Sources<'a> {
             }
             prefetch.next();
             cancellation_point();
-            read(segment)?
+            self.read(segment)?
                 .streams(&self.scope.tenant, self.shards(segment))
                 .for_each(|stream| add(&mut found, stream));
+            memory.resize(bytes.get())?;
         }
         let mut parts = self.parts.iter().map(ScanChunk::Parts);
         let mut pages = self.pages_of(partial)?.into_iter();
@@ -500,6 +553,7 @@ impl<'a> Sources<'a> {
             prefetcher.with_batch(self, &chunk, pages.as_slice().iter(), |batch| {
                 self.each_stream(&chunk, batch, &mut |stream| add(&mut found, stream))
             })?;
+            memory.resize(bytes.get())?;
         }
         let mut streams: Vec<_> = found.into_values().collect();
         streams.sort_unstable_by_key(|stream| stream.id);
@@ -523,10 +577,6 @@ impl<'a> Sources<'a> {
 fn may_have(times: &Times, signal: Signal, between: RangeInclusive<u64>) -> bool {
     let last_end = if signal == Signal::Traces { u64::MAX } else { *between.end() };
     times.may_have(between, last_end)
-}
-
-fn read(segment: &OpenSegment) -> Result<LoadedSegment<'_>, ScanError> {
-    segment.read().map_err(in_segment(segment))
 }
 
 /// Returns a function that converts a read error of `segment` into the error shown to the query's client.

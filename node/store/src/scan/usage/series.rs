@@ -141,7 +141,7 @@ fn measure_points(
     open: &OpenSegment,
     pages: &BTreeMap<usize, Vec<Run>>,
 ) -> Result<PointSizes, ScanError> {
-    let segment = open.read().map_err(in_segment(open))?;
+    let segment = sources.read(open)?;
     let is_mixed = |runs: &[Run]| runs.len() > 1 && runs.iter().any(|run| run.points >= WEIGHED_ROWS_MIN);
     let mixed = pages.iter().filter(|(_, runs)| is_mixed(runs));
     let mixed = mixed.map(|(page, _)| (*page, segment.pages()[*page].bytes as f64));
@@ -163,7 +163,7 @@ pub(super) fn visit(
     bytes: f64,
     visit: UsageVisitor<'_>,
 ) -> Result<(), ScanError> {
-    let segment = open.read().map_err(in_segment(open))?;
+    let segment = sources.read(open)?;
     let mut reader = segment.series_reader();
     let dictionary = reader.dictionary();
     let mut memory = sources.budget.reservation();
