@@ -21,8 +21,8 @@ pub fn scans_max(query_bytes: u64) -> usize {
 impl Config {
     /// Caps each memory limit at its share of the budget: `node.memory_bytes_max`, or half of `machine_bytes`.
     ///
-    /// The shares of the keys add up to at most the budget. Connections, small queries and scanning threads use the other
-    /// half of the machine. Returns the budget in bytes and the keys that were lowered.
+    /// The shares of the keys add up to at most the budget. Merges, connections, small queries and scanning threads use the
+    /// other half of the machine. Returns the budget in bytes and the keys that were lowered.
     pub fn share_memory(&mut self, machine_bytes: u64) -> (u64, Vec<&'static str>) {
         let all = match self.node.memory_bytes_max {
             0 => machine_bytes / 2,
@@ -43,6 +43,8 @@ impl Config {
         self.listen.connection_bytes_max = self.listen.connection_bytes_max.min(ingest_share);
         // Counts twice: a second memtable fills while the first is flushed.
         lower("storage.memtable_bytes_max", &mut self.storage.memtable_bytes_max, all / 16);
+        // All active series must fit into one merge.
+        self.storage.merge_memory_bytes_max = self.storage.merge_memory_bytes_max.min(all / 3);
         lower("storage.segment_cache_bytes_max", &mut self.storage.segment_cache_bytes_max, all / 16);
         lower("storage.definition_cache_bytes_max", &mut self.storage.definition_cache_bytes_max, all / 32);
         lower("ingest.series_cache_bytes_max", &mut self.ingest.series_cache_bytes_max, all / 32);

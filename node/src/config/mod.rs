@@ -202,7 +202,8 @@ pub struct StorageConfig {
     pub query_memory_bytes_max: u64,
     /// Capacity of the cache of segment metadata (page directories, series and stream dictionaries). Tiered spans take
     /// at most half of it. Background jobs keep summaries of segments in up to half as much again, but at most 20 MiB.
-    /// Long texts that segments store once are cached in up to a quarter as much again.
+    /// Long texts that segments store once are cached in up to a quarter as much again, and so are series and trace ids, in
+    /// 4 to 16 MiB each.
     #[serde(with = "units::size")]
     pub segment_cache_bytes_max: u64,
     /// Capacity of the cache of the resources, scopes and series that fronts reference by hash. It needs about 64
@@ -212,6 +213,9 @@ pub struct StorageConfig {
     /// Time without writes after which a window is fully compacted and compressed.
     #[serde(with = "units::duration")]
     pub full_compaction_after: Duration,
+    /// The memory of all merges. Not a configuration key: the memory budget determines it.
+    #[serde(skip)]
+    pub merge_memory_bytes_max: u64,
 }
 
 /// Tiering of cold data to object storage.
@@ -475,6 +479,7 @@ impl Default for StorageConfig {
         StorageConfig {
             memtable_bytes_max: 256 << 20,
             memtable_parts_max: 1 << 16,
+            merge_memory_bytes_max: 8 << 30,
             min_free_bytes: 256 << 20,
             size_limit_notice: Duration::from_hours(1),
             wal_retention_bytes: 256 << 20,

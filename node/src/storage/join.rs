@@ -71,6 +71,7 @@ pub async fn open(env: &Env, config: &Config) -> Result<Store, OpenError> {
             query_memory_bytes_max: config.query_memory_bytes_max,
             segment_cache_bytes_max: usize::try_from(config.segment_cache_bytes_max).unwrap_or(usize::MAX),
             definitions_bytes_max: usize::try_from(config.definition_cache_bytes_max).unwrap_or(usize::MAX),
+            merge_memory_bytes_max: config.merge_memory_bytes_max,
             full_compaction_after: config.full_compaction_after,
             tiering: tiering.clone(),
             scrub_bytes_per_second: objects.scrub_bytes_per_second,

@@ -10,7 +10,8 @@ use oteld_columnar::page::{RecordHasher, RecordRef};
 use oteld_env::cancellation_point;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::merge::{ShardSelection, each_record, each_row, read_all};
+use super::memory;
+use super::merge::{PageSlice, ShardSelection, each_record, each_row, read_all};
 use super::record_merge::MergeRow;
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -44,6 +45,7 @@ pub(crate) fn add_window(
     take: impl Fn(u64) -> bool,
     digests: &mut BTreeMap<Shard, ShardDigest>,
 ) -> Result<(), StoreError> {
+    let _memory = memory::reserve(engine, inputs)?;
     let inputs = read_all(engine, inputs)?;
     each_row(engine, taken, &inputs, floors, |shard, tenant, key, row| {
         cancellation_point();
@@ -68,6 +70,7 @@ pub(crate) fn of_columns(
         add_window(engine, inputs, taken, floors, |_| true, &mut digests)?;
         return Ok(digests);
     }
+    let _memory = memory::reserve(engine, inputs)?;
     each_record(engine, taken, &read_all(engine, inputs)?, floors, |shard, tenant, _, row: HashedRecord| {
         cancellation_point();
         let hash = xxh3_128_with_seed(&row.hash.to_le_bytes(), xxh3_64(tenant.0.as_bytes()));
@@ -87,11 +90,11 @@ struct HashedRecord {
 impl MergeRow for HashedRecord {
     fn read_page(
         segment: &LoadedSegment<'_>,
-        page: usize,
+        slice: &PageSlice,
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
         let mut hasher = RecordHasher::default();
-        let rows = RecordRef::read_page(segment, page, floor_unix_nano)?.into_iter();
+        let rows = RecordRef::read_page(segment, slice, floor_unix_nano)?.into_iter();
         Ok(rows.map(|(key, record)| (key, HashedRecord { hash: hasher.hash(&record), record })).collect())
     }
 

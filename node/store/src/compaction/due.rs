@@ -1,10 +1,12 @@
 //! Decides which merges are due in a time window, and which of their results are worth compressing.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
 use oteld_columnar::model::{Signal, Window};
 
+use super::memory;
 use super::pick::{self, Candidate, SizeClasses};
 use crate::engine::Engine;
 use crate::manifest::dropped_shards::DroppedShards;
@@ -57,13 +59,24 @@ fn pick_merge(
     let is_uncompressed = |segment: &&Arc<OpenSegment>| {
         !segment.is_tiered() && segment.meta.summary.uncompressed_bytes == 0 && segment.meta.info.rows > 0
     };
-    let alone = || Some(vec![window.iter().find(is_uncompressed)?.meta.id]);
-    let idle = || is_idle.then(|| pick::pick_full_compaction(when_idle, bytes_max).or_else(alone))?;
-    let picked = match classes {
-        Some(classes) => classes.pick(&incomplete, fan_in),
-        None => pick::pick(&local, fan_in, bytes_max),
+    let is_affordable =
+        |segment: &&Arc<OpenSegment>| memory::is_affordable(options, slice::from_ref(*segment));
+    let alone = || Some(vec![window.iter().filter(is_uncompressed).find(is_affordable)?.meta.id]);
+
+    let memory_bytes = |ids: &[u64]| {
+        memory::merge_memory_bytes(window.iter().filter(|segment| ids.contains(&segment.meta.id)))
     };
-    let picked = picked.or_else(idle).or_else(|| pick::pick(&tiered, fan_in, bytes_max))?;
+    let fitting = |segments: &[Candidate], pick: &pick::Picker<'_>| {
+        pick::within_memory(segments, pick, memory_bytes, options.merge_memory_bytes_max)
+    };
+    let by_level = |segments: &[Candidate]| pick::pick(segments, fan_in, bytes_max);
+    let full = |segments: &[Candidate]| pick::pick_full_compaction(segments, bytes_max);
+    let idle = || is_idle.then(|| fitting(when_idle, &full).or_else(alone))?;
+    let picked = match classes {
+        Some(classes) => fitting(&incomplete, &|segments: &[Candidate]| classes.pick(segments, fan_in)),
+        None => fitting(&local, &by_level),
+    };
+    let picked = picked.or_else(idle).or_else(|| fitting(&tiered, &by_level))?;
     Some(window.iter().filter(|segment| picked.contains(&segment.meta.id)).cloned().collect())
 }
 

@@ -8,6 +8,7 @@ use oteld_env::bound;
 use tokio::time::Instant;
 
 use super::due::has_rows;
+use super::memory;
 use super::merge::{self, ShardSelection, Target};
 use super::space::{reserve_for_merge, reserve_for_rewrite};
 use crate::engine::Engine;
@@ -82,6 +83,12 @@ impl Job {
             Purpose::Rewrite => reserve_for_rewrite(engine, &self.inputs[0], &dropped),
         };
         let _space = space.map_err(Failure::Space)?;
+        if self.purpose == Purpose::Merge && self.inputs.iter().any(|segment| has_rows(segment, &dropped)) {
+            memory::measure(engine, &self.inputs).map_err(Failure::Write)?;
+            if !memory::is_affordable(&engine.options, &self.inputs) {
+                return Err(Failure::Memory);
+            }
+        }
         self.write(engine, &dropped).map_err(Failure::Write)
     }
 
@@ -122,6 +129,8 @@ fn is_readable(segment: &OpenSegment) -> bool {
 pub(super) enum Failure {
     /// The output of its first job does not fit on the disk.
     Space(StoreError),
+    /// Its first job is too large, now that its inputs are measured. It is therefore not picked again.
+    Memory,
     /// Its first job could not read an input or write the output.
     Write(StoreError),
     /// A cause that all its jobs share.

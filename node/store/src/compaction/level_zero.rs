@@ -1,35 +1,25 @@
 //! Writes a memtable as sorted, deduplicated level-0 segments, usually one per signal and time window.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod plan;
+
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
 
-use oteld_columnar::model::{RequestId, Shard, Signal, Tenant, Window};
+use oteld_columnar::batch::PartHeader;
+use oteld_columnar::model::{Signal, Window};
 use oteld_columnar::page::{ChunkConcatenation, PointProjection, RecordRef};
-use oteld_env::bound;
 
+use self::plan::{FlushPlan, RowRange};
 use super::record_merge::sort_and_deduplicate;
 use super::series_merge::{MergeInput, SeriesMerge};
-use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode, decode_with};
+use crate::engine::quarantine::{Quarantine, UndecodableBatch, decode_with};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::floors::Floors;
-use crate::memtable::{HeadFilter, MemPart, Memtable, PinnedBucket};
-use crate::segment::open::OpenSegment;
+use crate::memtable::{HeadFilter, Memtable, PinnedBucket, WindowIndex};
 use crate::segment::paths::segment_path;
 use crate::segment::trash::{PartialFileGuard, PendingSegments};
-use crate::segment::{AppliedId, RowKey, SegmentMeta, SegmentWriter};
-
-/// A flush decodes and sorts its log records or spans in about this many runs. More runs use less memory, but decode each batch
-/// more often.
-const RUN_COUNT: u64 = 16;
-/// The bounds of a run, in encoded bytes.
-const RUN_BYTES_MIN: u64 = 2 << 20;
-const RUN_BYTES_MAX: u64 = 16 << 20;
-
-/// Maximum encoded bytes of log records or spans that one shard and tenant add to a segment. They are sorted together, and
-/// decoded maps take several times that size.
-const GROUP_BYTES_MAX: usize = 32 << 20;
+use crate::segment::{RowKey, SegmentMeta, SegmentWriter};
 
 /// An error writing a memtable to segments.
 pub(super) enum FlushError {
@@ -58,23 +48,19 @@ pub(super) fn write_segments(
     floors: &Floors,
     written: &mut PendingSegments,
 ) -> Result<(), FlushError> {
-    let heads: Vec<PinnedBucket> = memtable.pin().filter(|pinned| pinned.signal == Signal::Metrics).collect();
-    for PinnedBucket { bucket, len, .. } in &heads {
-        if let Some((part, reason)) =
-            bucket.head(*len, false).failures(*len).find(|(part, _)| !aside.has(part))
-        {
-            return Err(UndecodableBatch { batch: part.batch.clone(), reason: reason.to_owned() }.into());
-        }
-    }
-    for ((signal, window), parts) in parts_by_window(memtable, aside)? {
-        let slices = if signal == Signal::Metrics { vec![parts] } else { slices(parts) };
-        for parts in slices {
-            // Stop early if the store is closing: the remaining rows are in the WAL.
-            engine.check_open()?;
-            if let Some(segment) = write_segment(engine, signal, window, &parts, &heads, floors)? {
-                engine.env.disk.crash_point("flush.segment_written");
-                written.push(segment);
-            }
+    for signal in Signal::ALL {
+        let buckets = Vec::from_iter(memtable.pin().filter(|pinned| pinned.signal == signal));
+        let mut plan = FlushPlan::new(&buckets, aside)?;
+        if signal == Signal::Metrics {
+            let indexes = index_heads(&buckets, aside)?;
+            let flush = Flush { engine, signal, plan: &plan, floors };
+            flush
+                .write_each(written, |output, ranges| Ok(output.write_points(ranges, &buckets, &indexes)?))?;
+        } else {
+            plan.limit_groups();
+            let flush = Flush { engine, signal, plan: &plan, floors };
+            let mut decoder = GroupDecoder { runs: plan.runs().into_iter(), groups: Vec::new().into_iter() };
+            flush.write_each(written, |output, ranges| output.write_records(ranges, &mut decoder))?;
         }
     }
     if !written.as_slice().is_empty() {
@@ -83,171 +69,127 @@ pub(super) fn write_segments(
     Ok(())
 }
 
-/// Memtable request parts keyed by shard and tenant, which is the order of row groups in a segment.
-type Groups = BTreeMap<(Shard, Tenant), Vec<MemPart>>;
-
-/// Groups a memtable's request parts by signal and time window. A part appears under every window in which it
-/// has rows.
-fn parts_by_window(
-    memtable: &Memtable,
+/// Completes the head of each bucket of points, and returns its index of windows. Fails if a part cannot be decoded.
+fn index_heads(
+    buckets: &[PinnedBucket],
     aside: &Quarantine,
-) -> Result<BTreeMap<(Signal, Window), Groups>, UndecodableBatch> {
-    let mut windows: BTreeMap<(Signal, Window), Groups> = BTreeMap::new();
-    for part in memtable.parts().filter(|part| !aside.has(part)) {
-        let header = part.header();
-        let group = (header.shard, header.tenant.clone());
-        let mut own = BTreeSet::from([part.window()]);
-        if Window::of(header.max_time_unix_nano) != part.window() {
-            let rows = decode(&part.batch, &[part.index])?;
-            own.extend((0..rows.len()).map(|index| Window::of(rows.event_time_unix_nano(index))));
+) -> Result<Vec<Option<WindowIndex>>, UndecodableBatch> {
+    let mut indexes = Vec::with_capacity(buckets.len());
+    for PinnedBucket { bucket, len, .. } in buckets {
+        let head = bucket.head(*len, false);
+        if let Some((part, reason)) = head.failures(*len).find(|(part, _)| !aside.has(part)) {
+            return Err(UndecodableBatch { batch: part.batch.clone(), reason: reason.to_owned() });
         }
-        for window in own {
-            let groups = windows.entry((part.batch.signal(), window)).or_default();
-            groups.entry(group.clone()).or_default().push(part.clone());
-        }
+        indexes.push(head.index_windows());
     }
-    Ok(windows)
+    Ok(indexes)
 }
 
-/// Distributes the parts of `groups` over as few segments as [`GROUP_BYTES_MAX`] allows. A part is never divided, so the ids
-/// of each segment describe its rows.
-fn slices(groups: Groups) -> Vec<Groups> {
-    let bytes_max = bound("flush group", GROUP_BYTES_MAX) as u64;
-    let mut slices = Vec::new();
-    for (group, parts) in groups {
-        let mut slice = 0;
-        let mut bytes = 0;
-        for part in parts {
-            if bytes > 0 && bytes + part.byte_count() > bytes_max {
-                slice += 1;
-                bytes = 0;
-            }
-            bytes += part.byte_count();
-            if slice == slices.len() {
-                slices.push(Groups::new());
-            }
-            slices[slice].entry(group.clone()).or_default().push(part);
-        }
-    }
-    slices
-}
-
-/// Splits `groups` (one per shard and tenant) into consecutive runs that each fit in memory. A flush then
-/// decodes each batch once per run instead of once per group.
-fn runs(groups: &Groups) -> Vec<Vec<(&Shard, &Tenant, &Vec<MemPart>)>> {
-    let total_bytes: u64 = groups.values().flatten().map(MemPart::byte_count).sum();
-    let bytes_max =
-        bound("flush run", (total_bytes / RUN_COUNT).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX) as usize) as u64;
-    let mut runs = Vec::new();
-    let mut run = Vec::new();
-    let mut bytes = 0;
-    for ((shard, tenant), parts) in groups {
-        run.push((shard, tenant, parts));
-        bytes += parts.iter().map(MemPart::byte_count).sum::<u64>();
-        if bytes > bytes_max {
-            runs.push(std::mem::take(&mut run));
-            bytes = 0;
-        }
-    }
-    runs.push(run);
-    runs
-}
-
-/// A request part of a run, and the index of its shard and tenant in that run.
-struct RunPart<'a> {
-    part: &'a MemPart,
-    group: usize,
-}
-
-/// Decodes the rows of several shard and tenant pairs (`run`) into one list per pair. Keeps only rows
-/// whose tenant and event time `take` accepts.
-fn decode_run(
+/// The flush of one signal.
+#[derive(Clone, Copy)]
+struct Flush<'a> {
+    engine: &'a Engine,
     signal: Signal,
-    run: &[(&Shard, &Tenant, &Vec<MemPart>)],
-    take: impl Fn(&Tenant, u64) -> bool,
-) -> Result<Vec<Vec<(RowKey, RecordRef)>>, UndecodableBatch> {
-    let mut parts = Vec::new();
-    for (group, (.., of_group)) in run.iter().enumerate() {
-        parts.extend(of_group.iter().map(|part| RunPart { part, group }));
-    }
-    // Each batch is decoded once, and roughly in the order of the rows of a stream.
-    parts.sort_by_cached_key(|RunPart { part, .. }| {
-        (part.batch.parts()[0].min_time_unix_nano, part.batch.bytes().as_ptr(), part.index)
-    });
-    let row_count = |parts: &[MemPart]| parts.iter().map(|part| part.row_count() as usize).sum::<usize>();
-    let mut chunk = ChunkConcatenation::new(signal, run.iter().map(|(.., parts)| row_count(parts)).sum());
-    for of_batch in parts.chunk_by(|a, b| a.part.batch.is(&b.part.batch)) {
-        let indices = Vec::from_iter(of_batch.iter().map(|of| of.part.index));
-        decode_with(&of_batch[0].part.batch, |batch| chunk.append(&batch.open(&indices)?))?;
-    }
-
-    let mut groups: Vec<Vec<_>> =
-        run.iter().map(|(.., parts)| Vec::with_capacity(row_count(parts))).collect();
-    let mut records = RowKey::of_records(chunk.finish()).into_iter();
-    for RunPart { part, group } in parts {
-        let of_part = records.by_ref().take(part.row_count() as usize);
-        groups[group].extend(of_part.filter(|(key, _)| take(run[group].1, key.time_unix_nano)));
-    }
-    Ok(groups)
+    plan: &'a FlushPlan,
+    floors: &'a Floors,
 }
 
-/// Collects the ids of the requests with rows in one time window, for the segment index. A request that spans
-/// several windows is listed in each. This lets a replica tell from a segment's ids alone whether it needs
-/// that segment (PROTOCOL, T2).
-fn ids_of(groups: &Groups) -> Vec<AppliedId> {
-    let mut requests: BTreeMap<(RequestId, u64), BTreeSet<Shard>> = BTreeMap::new();
-    for part in groups.values().flatten() {
-        let id = part.id();
-        requests.entry((id.request, id.digest)).or_default().insert(id.shard);
+impl Flush<'_> {
+    /// Writes each planned segment with `fill`, and adds it to `written` unless every row has expired.
+    fn write_each(
+        self,
+        written: &mut PendingSegments,
+        mut fill: impl FnMut(&mut Output<'_>, &[RowRange]) -> Result<(), FlushError>,
+    ) -> Result<(), FlushError> {
+        let Flush { engine, signal, plan, .. } = self;
+        for ranges in plan.segments() {
+            // Stop early if the store is closing: the remaining rows are in the WAL.
+            engine.check_open()?;
+            let id = engine.new_segment_id();
+            let path = segment_path(&segments_dir(&engine.options), id);
+            let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
+            let mut output = Output {
+                flush: self,
+                path: &path,
+                window: ranges[0].window,
+                is_final: engine.is_final_flush(signal, plan.byte_count(ranges)),
+                has_dropped_points: false,
+                writer: None,
+            };
+            fill(&mut output, ranges)?;
+            let Some(writer) = output.writer else {
+                unfinished.finish();
+                continue;
+            };
+            let info = writer.finish(&plan.ids_of(ranges)).map_err(|error| write_error(&error))?;
+            let now = engine.env.clock.now_unix_nanos();
+            // A rollup may have been built from the memtable, before a point was sent again with another value.
+            let deduplicated_unix_nano = if output.has_dropped_points { now } else { 0 };
+            let meta = SegmentMeta { deduplicated_unix_nano, ..SegmentMeta::new(id, 0, info, now) };
+            written.push(engine.adopt(meta, &path)?);
+            unfinished.finish();
+            engine.env.disk.crash_point("flush.segment_written");
+        }
+        Ok(())
     }
-    let ids = requests.into_iter().map(|((request, digest), shards)| AppliedId {
-        request,
-        digest,
-        shards: shards.into_iter().collect(),
-    });
-    ids.collect()
+
+    /// Decodes the unexpired log records or spans of a run into one list per group.
+    fn decode_run(self, run: &[RowRange]) -> Result<Vec<GroupRows>, UndecodableBatch> {
+        let Flush { signal, plan, floors, .. } = self;
+        let row_count = |ranges: &[RowRange]| ranges.iter().map(|range| range.rows().len()).sum::<usize>();
+        let mut groups = Vec::new();
+        let mut ranges = Vec::with_capacity(run.len());
+        for group in plan.groups(run) {
+            ranges.extend(group.iter().map(|range| (range, groups.len())));
+            groups.push(GroupRows::with_capacity(row_count(group)));
+        }
+        ranges.sort_by_cached_key(|(range, _)| plan.decoding_order(range));
+
+        let mut chunk = ChunkConcatenation::new(signal, row_count(run));
+        for of_batch in ranges.chunk_by(|a, b| plan.is_same_batch(a.0, b.0)) {
+            let rows = of_batch.iter().map(|(range, _)| range.rows());
+            decode_with(&plan.source(of_batch[0].0).part.batch, |batch| {
+                chunk.append(&batch.open_rows(rows)?)
+            })?;
+        }
+
+        let mut records = RowKey::of_records(chunk.finish()).into_iter();
+        for (range, group) in ranges {
+            let floor = floors.of(signal, &plan.source(range).part.header().tenant);
+            let is_kept = |time: u64| Window::of(time) == range.window && time >= floor;
+            let of_range = records.by_ref().take(range.rows().len());
+            groups[group].extend(of_range.filter(|(key, _)| is_kept(key.time_unix_nano)));
+        }
+        Ok(groups)
+    }
 }
 
-/// Writes a segment of one signal and time window. Returns `None` if every row has expired.
-fn write_segment(
-    engine: &Engine,
-    signal: Signal,
-    window: Window,
-    groups: &Groups,
-    heads: &[PinnedBucket],
-    floors: &Floors,
-) -> Result<Option<Arc<OpenSegment>>, FlushError> {
-    let id = engine.new_segment_id();
-    let path = segment_path(&segments_dir(&engine.options), id);
-    let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
-    let batch_bytes = groups.values().flatten().map(MemPart::byte_count).sum();
-    let is_final = engine.is_final_flush(signal, batch_bytes);
-    let mut output = Output { engine, path: &path, signal, window, floors, is_final, writer: None };
-    let has_dropped_points = match signal {
-        Signal::Metrics => output.write_points(groups, heads)?,
-        Signal::Logs | Signal::Traces => output.write_rows(groups).map(|()| false)?,
-    };
-    let adopt = |writer: SegmentWriter| {
-        let info = writer.finish(&ids_of(groups)).map_err(|error| write_error(&error))?;
-        let now = engine.env.clock.now_unix_nanos();
-        // A rollup may have been built from the memtable, before a point was sent again with another value.
-        let deduplicated_unix_nano = if has_dropped_points { now } else { 0 };
-        engine.adopt(SegmentMeta { deduplicated_unix_nano, ..SegmentMeta::new(id, 0, info, now) }, &path)
-    };
-    let segment = output.writer.map(adopt).transpose()?;
-    unfinished.finish();
-    Ok(segment)
+/// The log records or spans of one shard and tenant in one segment.
+type GroupRows = Vec<(RowKey, RecordRef)>;
+
+/// Yields the rows of all planned groups in order, with one run in memory at a time.
+struct GroupDecoder<'a> {
+    runs: std::vec::IntoIter<&'a [RowRange]>,
+    groups: std::vec::IntoIter<GroupRows>,
+}
+
+impl GroupDecoder<'_> {
+    fn next_group(&mut self, flush: Flush<'_>) -> Result<GroupRows, UndecodableBatch> {
+        if self.groups.as_slice().is_empty() {
+            self.groups = flush.decode_run(self.runs.next().expect("every group is in a run"))?.into_iter();
+        }
+        Ok(self.groups.next().expect("a run has groups"))
+    }
 }
 
 /// A segment whose file is created with its first row.
 struct Output<'a> {
-    engine: &'a Engine,
+    flush: Flush<'a>,
     path: &'a Path,
-    signal: Signal,
     window: Window,
-    floors: &'a Floors,
     /// Whether the segment is expected to last, and therefore worth compressing.
     is_final: bool,
+    has_dropped_points: bool,
     writer: Option<SegmentWriter>,
 }
 
@@ -256,7 +198,7 @@ impl Output<'_> {
         Ok(match &mut self.writer {
             Some(writer) => writer,
             unopened => {
-                let created = self.engine.create_segment(self.path, self.signal, self.window);
+                let created = self.flush.engine.create_segment(self.path, self.flush.signal, self.window);
                 let mut created = created.map_err(|error| write_error(&error))?;
                 if self.is_final {
                     created.enable_compression();
@@ -266,50 +208,56 @@ impl Output<'_> {
         })
     }
 
-    fn write_rows(&mut self, groups: &Groups) -> Result<(), FlushError> {
-        let Output { signal, window, floors, .. } = *self;
-        for run in runs(groups) {
-            let take =
-                |tenant: &Tenant, time: u64| Window::of(time) == window && time >= floors.of(signal, tenant);
-            for (mut rows, (shard, tenant, _)) in decode_run(signal, &run, take)?.into_iter().zip(&run) {
-                sort_and_deduplicate(&mut rows);
-                for (key, row) in rows {
-                    self.writer()?
-                        .push_record(**shard, tenant, key, row)
-                        .map_err(|error| write_error(&error))?;
-                }
+    fn write_records(
+        &mut self,
+        ranges: &[RowRange],
+        decoder: &mut GroupDecoder<'_>,
+    ) -> Result<(), FlushError> {
+        let plan = self.flush.plan;
+        for group in plan.groups(ranges) {
+            let header = plan.source(&group[0]).part.header();
+            let mut rows = decoder.next_group(self.flush)?;
+            sort_and_deduplicate(&mut rows);
+            for (key, row) in rows {
+                let pushed = self.writer()?.push_record(header.shard, &header.tenant, key, row);
+                pushed.map_err(|error| write_error(&error))?;
             }
         }
         Ok(())
     }
 
-    /// Merges the heads of the buckets to which `groups` belong. Returns whether that has dropped any point.
-    fn write_points(&mut self, groups: &Groups, buckets: &[PinnedBucket]) -> Result<bool, StoreError> {
-        let Output { engine, window, floors, .. } = *self;
+    /// Merges the heads of the buckets to which `ranges` belong. `indexes` has the index of each bucket's head.
+    fn write_points(
+        &mut self,
+        ranges: &[RowRange],
+        buckets: &[PinnedBucket],
+        indexes: &[Option<WindowIndex>],
+    ) -> Result<(), StoreError> {
+        let Flush { engine, plan, floors, .. } = self.flush;
+        let window = self.window;
         let mut merge = SeriesMerge::default();
-        for ((shard, tenant), parts) in groups {
+        for group in plan.groups(ranges) {
             engine.check_open()?;
-            let windows: BTreeSet<Window> = parts.iter().map(MemPart::window).collect();
+            let PartHeader { shard, tenant, .. } = plan.source(&group[0]).part.header();
+            let sources = BTreeSet::from_iter(group.iter().map(|range| plan.source(range).bucket));
             // The locks are released after each group, so that a query can index the heads.
-            let heads: Vec<_> = (buckets.iter().enumerate())
-                .filter(|(_, pinned)| windows.contains(&pinned.window))
-                .map(|(source, pinned)| (source, pinned.len, pinned.bucket.head(pinned.len, false)))
-                .collect();
-            let inputs = heads.iter().filter_map(|(source, parts, head)| {
+            let lock = |source: usize| (source, buckets[source].bucket.head(buckets[source].len, false));
+            let heads = Vec::from_iter(sources.into_iter().map(lock));
+            let inputs = heads.iter().map(|(source, head)| {
                 let time_unix_nano = window.start_unix_nano()..window.end_unix_nano();
-                let filter = HeadFilter { parts: *parts, time_unix_nano, projection: PointProjection::All };
-                Some(MergeInput::of_head(*source, head, &head.find_group(*shard, tenant)?.entries, filter))
+                let parts = buckets[*source].len;
+                let filter = HeadFilter { parts, time_unix_nano, projection: PointProjection::All };
+                let entries = head.entries_in(*shard, tenant, window, indexes[*source].as_ref());
+                MergeInput::of_head(*source, head, &entries, filter)
             });
-            merge.merge_group(
-                inputs.collect(),
-                floors.of(Signal::Metrics, tenant),
-                |dictionary, chunk| {
-                    self.writer()?
-                        .push_series(*shard, tenant, dictionary, chunk)
-                        .map_err(|error| write_error(&error))
-                },
-            )?;
+            merge.merge_group(inputs.collect(), floors.of(Signal::Metrics, tenant), |series| {
+                let writer = self.writer()?;
+                let pushed =
+                    writer.push_series(*shard, tenant, series.dictionary, series.remapping, series.chunk);
+                pushed.map_err(|error| write_error(&error))
+            })?;
         }
-        Ok(merge.has_dropped_points)
+        self.has_dropped_points = merge.has_dropped_points;
+        Ok(())
     }
 }

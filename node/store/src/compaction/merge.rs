@@ -1,5 +1,7 @@
 //! Merges segments and deduplicates their rows by key; the greatest canonical value wins (PROTOCOL, failure 14).
 
+mod input;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
@@ -7,19 +9,20 @@ use std::sync::Arc;
 
 use oteld_columnar::model::{RequestId, Rows, Shard, Signal, Tenant};
 use oteld_columnar::page::RecordRef;
-use oteld_columnar::series::Dictionary;
 
+pub(crate) use self::input::{Input, PageSlice, read_all};
+use super::memory;
 use super::page_copy::CopyPlan;
 use super::record_merge::{self, MergeRow};
-use super::series_merge::{MergeInput, SeriesMerge};
+use super::series_merge::{MergeInput, MergedSeries, SeriesMerge};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, write_error};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
-use crate::segment::open::{LoadedSegment, OpenSegment};
+use crate::segment::open::OpenSegment;
 use crate::segment::paths::segment_path;
 use crate::segment::trash::PartialFileGuard;
-use crate::segment::{AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SeriesChunk};
+use crate::segment::{AppliedId, ObjectFault, RowKey, SegmentError, SegmentMeta, SegmentRow, SegmentWriter};
 
 /// Describes the output segment of a merge.
 #[derive(Clone, Copy, Debug)]
@@ -53,14 +56,14 @@ impl ShardSelection<'_> {
 }
 
 /// Merges segments of one time window into a new segment, omitting expired and deleted rows. Returns `None` if no rows
-/// remain. The caller must sync the directory.
+/// remain. The caller must sync the directory, and should pass only inputs that [fit in memory](super::memory).
 pub(crate) fn write(
     engine: &Engine,
     target: &Target<'_>,
     inputs: &[Arc<OpenSegment>],
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
-    let _memory = engine.merge_memory.reserve(inputs.iter().map(|input| input.meta.info.bytes).sum());
+    let _memory = memory::reserve(engine, inputs)?;
     let path = segment_path(&segments_dir(&engine.options), target.id);
     let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
     let written = write_file(engine, target, &path, inputs, floors)?;
@@ -78,36 +81,9 @@ fn write_file(
     floors: &Floors,
 ) -> Result<Option<Arc<OpenSegment>>, StoreError> {
     let (signal, window) = inputs.first().expect("a merge has inputs").key();
-    let is_final = engine.is_final_merge(inputs);
     let purged = engine.state.lock().tombstones.version;
-    let inputs = read_all(engine, inputs)?;
     let mut writer = engine.create_segment(path, signal, window).map_err(|error| write_error(&error))?;
-    // Compressed data stays compressed when it is merged with late data.
-    let is_compressed = is_final || inputs.iter().any(|input| input.is_compressed());
-    if is_compressed {
-        writer.enable_compression();
-    }
-
-    if let Some(plan) = CopyPlan::new(&inputs, target.selection, floors, is_compressed) {
-        plan.execute(engine, &inputs, &mut writer)?;
-    } else if signal == Signal::Metrics {
-        each_series(engine, target.selection, &inputs, floors, |shard, tenant, dictionary, chunk| {
-            writer.push_series(shard, tenant, dictionary, chunk).map_err(|error| write_error(&error))
-        })?;
-    } else {
-        each_record(
-            engine,
-            target.selection,
-            &inputs,
-            floors,
-            |shard, tenant, key, mut record: RecordRef| {
-                if record.has_events() && oteld_env::mutant("events-lost-in-merges") {
-                    record = without_events(&record);
-                }
-                writer.push_record(shard, tenant, key, record).map_err(|error| write_error(&error))
-            },
-        )?;
-    }
+    write_rows(engine, target.selection, inputs, floors, &mut writer)?;
 
     // The selection, the retention floors and the tombstones may have removed every row.
     if writer.is_empty() && !target.may_be_empty {
@@ -116,14 +92,14 @@ fn write_file(
 
     // The output inherits the request ids, so that retries remain duplicates, and the newest arrival time, so
     // that a merge does not count as new data.
-    let info = writer.finish(&merged_ids(&inputs, target.selection)?).map_err(|error| write_error(&error))?;
-    let added = inputs.iter().map(|input| input.open.meta.added_unix_nano).max().unwrap_or_default();
-    let may_have_duplicates = inputs.iter().any(|input| input.open.meta.may_have_duplicates);
-    let input_rows: u64 = inputs.iter().map(|input| input.open.meta.info.rows).sum();
+    let info = writer.finish(&merged_ids(inputs, target.selection)?).map_err(|error| write_error(&error))?;
+    let added = inputs.iter().map(|input| input.meta.added_unix_nano).max().unwrap_or_default();
+    let may_have_duplicates = inputs.iter().any(|input| input.meta.may_have_duplicates);
+    let input_rows: u64 = inputs.iter().map(|input| input.meta.info.rows).sum();
     let deduplicated_unix_nano = if info.signal == Signal::Metrics && info.rows < input_rows {
         added
     } else {
-        inputs.iter().map(|input| input.open.meta.deduplicated_unix_nano).max().unwrap_or_default()
+        inputs.iter().map(|input| input.meta.deduplicated_unix_nano).max().unwrap_or_default()
     };
     engine
         .adopt(
@@ -138,26 +114,48 @@ fn write_file(
         .map(Some)
 }
 
+/// Adds the merged rows of `inputs` to `writer`. Their dictionaries are released before the writer encodes its own.
+fn write_rows(
+    engine: &Engine,
+    selection: ShardSelection<'_>,
+    inputs: &[Arc<OpenSegment>],
+    floors: &Floors,
+    writer: &mut SegmentWriter,
+) -> Result<(), StoreError> {
+    let is_final = engine.is_final_merge(inputs);
+    let inputs = read_all(engine, inputs)?;
+    // Compressed data stays compressed when it is merged with late data.
+    let is_compressed = is_final || inputs.iter().any(|input| input.is_compressed());
+    if is_compressed {
+        writer.enable_compression();
+    }
+
+    let resident: Option<Vec<_>> = inputs.iter().map(|input| input.resident().cloned()).collect();
+    if let Some(resident) = &resident
+        && let Some(plan) = CopyPlan::new(resident, selection, floors, is_compressed)
+    {
+        return plan.execute(engine, resident, writer);
+    }
+    if inputs[0].info().signal == Signal::Metrics {
+        return each_series(engine, selection, &inputs, floors, |shard, tenant, series| {
+            let pushed = writer.push_series(shard, tenant, series.dictionary, series.remapping, series.chunk);
+            pushed.map_err(|error| write_error(&error))
+        });
+    }
+    each_record(engine, selection, &inputs, floors, |shard, tenant, key, mut record: RecordRef| {
+        if record.has_events() && oteld_env::mutant("events-lost-in-merges") {
+            record = without_events(&record);
+        }
+        writer.push_record(shard, tenant, key, record).map_err(|error| write_error(&error))
+    })
+}
+
 fn without_events(record: &RecordRef) -> RecordRef {
     let mut rows = record.materialize();
     if let Rows::Traces(rows) = &mut rows {
         rows[0].span.events.clear();
     }
     RecordRef::of_row(&rows)
-}
-
-/// Loads the metadata and the deleted rows of each input segment, and keeps them in memory for the merge.
-pub(crate) fn read_all<'a>(
-    engine: &Engine,
-    inputs: &'a [Arc<OpenSegment>],
-) -> Result<Vec<LoadedSegment<'a>>, StoreError> {
-    let read = |segment: &'a Arc<OpenSegment>| {
-        let mut loaded = segment.read().map_err(|error| segment_read_error(segment, &error))?;
-        loaded.deleted = Some(engine.deleted_rows(segment)?)
-            .filter(|rows| !rows.is_empty() && !oteld_env::mutant("deleted-rows-kept-in-merges"));
-        Ok(loaded)
-    };
-    inputs.iter().map(read).collect()
 }
 
 /// Converts a segment read error into a `StoreError`.
@@ -184,14 +182,14 @@ pub(crate) fn segment_read_error(segment: &OpenSegment, error: &SegmentError) ->
 pub(crate) fn each_row(
     engine: &Engine,
     taken: ShardSelection<'_>,
-    inputs: &[LoadedSegment<'_>],
+    inputs: &[Input<'_>],
     floors: &Floors,
     mut visit: impl FnMut(Shard, &Tenant, RowKey, SegmentRow) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let signal = inputs.first().expect("a union has inputs").info().signal;
     if signal == Signal::Metrics {
-        return each_series(engine, taken, inputs, floors, |shard, tenant, dictionary, chunk| {
-            let mut rows = chunk.take_rows_by_time(dictionary).into_iter();
+        return each_series(engine, taken, inputs, floors, |shard, tenant, series| {
+            let mut rows = series.chunk.take_rows_by_time(series.dictionary).into_iter();
             rows.try_for_each(|row| visit(shard, tenant, RowKey::of(&row), row.into()))
         });
     }
@@ -202,7 +200,7 @@ pub(crate) fn each_row(
 pub(super) fn each_record<R: MergeRow>(
     engine: &Engine,
     taken: ShardSelection<'_>,
-    inputs: &[LoadedSegment<'_>],
+    inputs: &[Input<'_>],
     floors: &Floors,
     mut visit: impl FnMut(Shard, &Tenant, RowKey, R) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
@@ -219,9 +217,9 @@ pub(super) fn each_record<R: MergeRow>(
 fn each_series(
     engine: &Engine,
     taken: ShardSelection<'_>,
-    inputs: &[LoadedSegment<'_>],
+    inputs: &[Input<'_>],
     floors: &Floors,
-    mut visit: impl FnMut(Shard, &Tenant, &Dictionary, &mut SeriesChunk) -> Result<(), StoreError>,
+    mut visit: impl FnMut(Shard, &Tenant, MergedSeries<'_>) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let mut merge = SeriesMerge::default();
     for (shard, tenant) in groups(inputs, taken) {
@@ -232,34 +230,45 @@ fn each_series(
         of_group.sort_by_key(|(_, segment, _)| segment.info().min_time_unix_nano);
         let of_group = of_group.into_iter().map(input).collect::<Result<_, _>>()?;
         let floor = floors.of(Signal::Metrics, &tenant);
-        merge.merge_group(of_group, floor, |dictionary, chunk| visit(shard, &tenant, dictionary, chunk))?;
+        merge.merge_group(of_group, floor, |series| visit(shard, &tenant, series))?;
     }
     Ok(())
 }
 
 fn series_input<'a>(
     source: usize,
-    segment: &'a LoadedSegment<'a>,
+    input: &'a Input<'a>,
     pages: Range<usize>,
 ) -> Result<MergeInput<'a>, StoreError> {
-    let failed = |error| segment_read_error(segment.open, &error);
-    let file = segment.open.file().map_err(failed)?;
+    let failed = |error| segment_read_error(input.open, &error);
+    let Some(segment) = input.resident() else {
+        let read = move |slice: PageSlice| -> Result<_, StoreError> {
+            let segment = input.load()?;
+            let file = input.open.file().map_err(failed)?;
+            let mut series = segment.series_reader();
+            let chunk = segment.series_chunk(&*file, &mut series, slice.page, segment.deleted.as_deref());
+            Ok(input.open.check_loss(chunk).map_err(failed)?.detach(series.dictionary(), &slice.rows))
+        };
+        let chunks = Box::new(input.slices(pages).into_iter().map(read));
+        return Ok(MergeInput { source, dictionary: None, chunks });
+    };
+    let file = input.open.file().map_err(failed)?;
     let mut series = segment.series_reader();
-    let dictionary = series.dictionary();
+    let dictionary = Some(series.dictionary());
     let chunks = pages.map(move |page| {
         let chunk = segment.series_chunk(&*file, &mut series, page, segment.deleted.as_deref());
-        segment.open.check_loss(chunk).map_err(failed)
+        input.open.check_loss(chunk).map_err(failed)
     });
     Ok(MergeInput { source, dictionary, chunks: Box::new(chunks) })
 }
 
 /// Yields the index, segment and pages of each input that has rows of a shard and tenant.
 fn group_pages<'a>(
-    inputs: &'a [LoadedSegment<'a>],
+    inputs: &'a [Input<'a>],
     taken: ShardSelection<'_>,
     shard: Shard,
     tenant: &Tenant,
-) -> impl Iterator<Item = (usize, &'a LoadedSegment<'a>, Range<usize>)> {
+) -> impl Iterator<Item = (usize, &'a Input<'a>, Range<usize>)> {
     let inputs = inputs.iter().enumerate().filter(move |(_, segment)| taken.has(segment.open, shard));
     inputs.filter_map(move |(index, segment)| {
         let group = segment.groups().iter().find(|group| group.shard == shard && group.tenant == *tenant)?;
@@ -268,16 +277,16 @@ fn group_pages<'a>(
     })
 }
 
-fn groups(inputs: &[LoadedSegment<'_>], taken: ShardSelection<'_>) -> BTreeSet<(Shard, Tenant)> {
+fn groups(inputs: &[Input<'_>], taken: ShardSelection<'_>) -> BTreeSet<(Shard, Tenant)> {
     let groups =
         inputs.iter().flat_map(|segment| segment.groups().iter().map(move |group| (segment.open, group)));
     let groups = groups.filter(|(segment, group)| taken.has(segment, group.shard));
     groups.map(|(_, group)| (group.shard, group.tenant.clone())).collect()
 }
 
-fn merged_ids(inputs: &[LoadedSegment<'_>], taken: ShardSelection<'_>) -> Result<Vec<AppliedId>, StoreError> {
+fn merged_ids(inputs: &[Arc<OpenSegment>], taken: ShardSelection<'_>) -> Result<Vec<AppliedId>, StoreError> {
     let mut united: BTreeMap<(RequestId, u64), BTreeSet<Shard>> = BTreeMap::new();
-    for segment in inputs.iter().map(|segment| segment.open) {
+    for segment in inputs {
         let ids = segment.ids().map_err(|error| segment_read_error(segment, &error))?;
         for id in ids {
             let mut shards = id.shards.into_iter().filter(|shard| taken.has(segment, *shard)).peekable();

@@ -6,6 +6,7 @@ pub(crate) mod digest;
 mod due;
 pub(crate) mod flush;
 mod job;
+pub(crate) mod memory;
 pub(crate) mod merge;
 pub(crate) mod level_zero;
 mod page_copy;
@@ -282,6 +283,7 @@ impl Compactor {
                 run.unmergeable.release_elapsed();
                 Ok(())
             }
+            Err(Failure::Memory) => Ok(()),
             Err(Failure::Space(error)) => {
                 let waiting =
                     if first.purpose == Purpose::Merge { &mut run.unmergeable } else { &mut run.skipped };

@@ -120,9 +120,61 @@ pub(crate) fn pick_full_compaction(segments: &[Candidate], bytes_max: u64) -> Op
     (ids.len() >= 2).then_some(ids)
 }
 
+/// A function that returns the ids of the next inputs among some segments.
+pub(crate) type Picker<'a> = dyn Fn(&[Candidate]) -> Option<Vec<u64>> + 'a;
+
+/// Same as `pick`, but only merges whose `memory_bytes` is at most `bytes_max`. Takes fewer inputs than `pick` wants if
+/// necessary, but at least two, so every merge reduces the number of segments.
+pub(crate) fn within_memory(
+    segments: &[Candidate],
+    pick: &Picker<'_>,
+    memory_bytes: impl Fn(&[u64]) -> u64,
+    bytes_max: u64,
+) -> Option<Vec<u64>> {
+    let fits = |ids: &[u64]| memory_bytes(ids) <= bytes_max;
+    let mut left = segments.to_vec();
+    loop {
+        let mut ids = pick(&left)?;
+        if fits(&ids) {
+            return Some(ids);
+        }
+        // Larger segments may fit together although smaller ones do not, because they have the same series.
+        ids.sort_by_cached_key(|id| memory_bytes(&[*id]));
+        let longest_from = |start: usize| {
+            (start + 2..=ids.len()).map(|end| &ids[start..end]).take_while(|some| fits(some)).last()
+        };
+        if let Some(some) = (0..ids.len()).find_map(longest_from) {
+            return Some(some.to_vec());
+        }
+        left.retain(|segment| !ids.contains(&segment.id));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the next merge of segments of one level, each given as the range of its series.
+    fn pick_series(series: &[std::ops::Range<u64>], series_max: u64) -> Option<Vec<u64>> {
+        let segments =
+            Vec::from_iter((0..series.len() as u64).map(|id| Candidate { id, level: 0, bytes: 1 }));
+        let distinct = |ids: &[u64]| {
+            let all = ids.iter().flat_map(|id| series[*id as usize].clone());
+            std::collections::BTreeSet::from_iter(all).len() as u64
+        };
+        within_memory(&segments, &|left: &[Candidate]| pick(left, 4, 100), distinct, series_max)
+    }
+
+    #[test]
+    fn merges_take_only_the_inputs_that_fit_in_memory() {
+        assert_eq!(pick_series(&[0..9, 0..9, 0..9, 0..9], 10), Some(vec![0, 1, 2, 3]), "the same series");
+        assert_eq!(pick_series(&[0..4, 4..8, 8..12, 12..16], 10), Some(vec![0, 1]));
+        assert_eq!(pick_series(&[0..6, 6..12, 12..18, 18..24], 10), None);
+        assert_eq!(pick_series(&[0..6, 6..12, 20..29, 20..29], 10), Some(vec![2, 3]), "past smaller ones");
+        let full = (0..INPUTS_MAX as u64).map(|number| 10 * number..10 * number + 10);
+        let series = Vec::from_iter(full.chain(std::iter::repeat_n(900..901, 4)));
+        assert_eq!(pick_series(&series, 10), Some(vec![16, 17, 18, 19]), "past a whole pick");
+    }
 
     #[test]
     fn segment_count_per_level_and_size_triggers_compaction() {

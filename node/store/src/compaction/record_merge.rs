@@ -8,17 +8,17 @@ use std::ops::Range;
 use oteld_columnar::column::canonical::{dedup_rows, supersedes};
 use oteld_columnar::page::RecordRef;
 
-use super::merge::segment_read_error;
+use super::merge::{Input, PageSlice, segment_read_error};
 use crate::error::StoreError;
 use crate::segment::open::LoadedSegment;
-use crate::segment::{RowKey, SegmentError, SegmentRow};
+use crate::segment::{RowKey, SegmentError, SegmentFile, SegmentRow};
 
 /// The form in which a merge holds rows: in columns if they are written, and materialized if they are hashed.
 pub(super) trait MergeRow: Sized {
-    /// Reads the rows of a page that are not deleted and whose event time is at least `floor_unix_nano`, with their keys.
+    /// Reads the rows of a slice that are not deleted and whose event time is at least `floor_unix_nano`, with their keys.
     fn read_page(
         segment: &LoadedSegment<'_>,
-        page: usize,
+        slice: &PageSlice,
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError>;
 
@@ -29,11 +29,12 @@ pub(super) trait MergeRow: Sized {
 impl MergeRow for SegmentRow {
     fn read_page(
         segment: &LoadedSegment<'_>,
-        page: usize,
+        slice: &PageSlice,
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
-        let is_live = segment.deleted.as_ref().and_then(|deleted| deleted.live_records(page));
-        let rows = SegmentRow::all(segment.page(page)?).into_iter().enumerate();
+        let is_live = segment.deleted.as_ref().and_then(|deleted| deleted.live_records(slice.page));
+        let rows = SegmentRow::all(segment.page(slice.page)?).into_iter().enumerate();
+        let rows = rows.filter(|(index, _)| slice.rows.contains(index));
         let rows = rows.filter(|(index, _)| is_live.as_ref().is_none_or(|is_live| is_live(*index)));
         let rows = rows.map(|(_, row)| (RowKey::of(&row), row));
         Ok(rows.filter(|(key, _)| key.time_unix_nano >= floor_unix_nano).collect())
@@ -47,10 +48,11 @@ impl MergeRow for SegmentRow {
 impl MergeRow for RecordRef {
     fn read_page(
         segment: &LoadedSegment<'_>,
-        page: usize,
+        slice: &PageSlice,
         floor_unix_nano: u64,
     ) -> Result<Vec<(RowKey, Self)>, SegmentError> {
-        segment.open.check_loss(segment.records(page, floor_unix_nano, segment.deleted.as_deref()))
+        let deleted = segment.deleted.as_deref();
+        segment.open.check_loss(segment.records(slice.page, &slice.rows, floor_unix_nano, deleted))
     }
 
     fn supersedes(&self, held: &Self) -> bool {
@@ -70,7 +72,7 @@ pub(super) fn sort_and_deduplicate(rows: &mut Vec<(RowKey, RecordRef)>) {
 }
 
 /// Divides pages of one group into sequences whose rows are in key order. Only clustered traces need more than one.
-fn sorted_runs(segment: &LoadedSegment<'_>, pages: Range<usize>) -> Vec<Vec<usize>> {
+fn sorted_runs(segment: &SegmentFile, pages: Range<usize>) -> Vec<Vec<usize>> {
     let ids = |page: usize| &segment.pages()[page].ids;
     let mut runs: Vec<Vec<usize>> = Vec::new();
     for page in pages {
@@ -82,10 +84,10 @@ fn sorted_runs(segment: &LoadedSegment<'_>, pages: Range<usize>) -> Vec<Vec<usiz
     runs
 }
 
-/// A merge input: a [sorted run](sorted_runs) of pages, of which one is loaded at a time.
+/// A merge input: a [sorted run](sorted_runs) of pages, of which one slice is loaded at a time.
 struct Source<'a, R> {
-    segment: &'a LoadedSegment<'a>,
-    pages: std::vec::IntoIter<usize>,
+    input: &'a Input<'a>,
+    slices: std::vec::IntoIter<PageSlice>,
     floor_unix_nano: u64,
     rows: std::vec::IntoIter<(RowKey, R)>,
 }
@@ -95,9 +97,9 @@ impl<R: MergeRow> Source<'_, R> {
     #[inline]
     fn peek(&mut self) -> Result<Option<RowKey>, StoreError> {
         while self.rows.as_slice().is_empty() {
-            let Some(page) = self.pages.next() else { return Ok(None) };
-            let rows = R::read_page(self.segment, page, self.floor_unix_nano);
-            self.rows = rows.map_err(|error| segment_read_error(self.segment.open, &error))?.into_iter();
+            let Some(slice) = self.slices.next() else { return Ok(None) };
+            let rows = R::read_page(&self.input.load()?, &slice, self.floor_unix_nano);
+            self.rows = rows.map_err(|error| segment_read_error(self.input.open, &error))?.into_iter();
         }
         Ok(Some(self.rows.as_slice()[0].0))
     }
@@ -106,15 +108,15 @@ impl<R: MergeRow> Source<'_, R> {
 /// Visits the union of the given pages of each segment in key order, with one row per key and none before
 /// `floor_unix_nano`.
 pub(super) fn merge<'a, R: MergeRow>(
-    inputs: impl Iterator<Item = (&'a LoadedSegment<'a>, Range<usize>)>,
+    inputs: impl Iterator<Item = (&'a Input<'a>, Range<usize>)>,
     floor_unix_nano: u64,
     mut visit: impl FnMut(RowKey, R) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let mut sources = Vec::new();
-    for (segment, pages) in inputs {
-        for run in sorted_runs(segment, pages) {
-            let rows = Vec::new().into_iter();
-            sources.push(Source::<R> { segment, pages: run.into_iter(), floor_unix_nano, rows });
+    for (input, pages) in inputs {
+        for run in sorted_runs(input, pages) {
+            let slices = input.slices(run).into_iter();
+            sources.push(Source::<R> { input, slices, floor_unix_nano, rows: Vec::new().into_iter() });
         }
     }
     let mut next_keys = BinaryHeap::new();

@@ -1,6 +1,7 @@
 //! Merges points series by series. Series stay dictionary-encoded, and points are moved as ranges of columns.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use oteld_columnar::column::FormatError;
 use oteld_columnar::column::canonical::dedup_points;
@@ -15,11 +16,16 @@ use crate::segment::{RowKey, SeriesChunk};
 /// Number of points that a merge reads from a head at once.
 const HEAD_CHUNK_POINTS: usize = 1 << 16;
 
+/// A merge starts a new dictionary beyond this many resources, scopes, metrics and terms. It needs only those of the current
+/// series, and keeps the others to save lookups.
+const DICTIONARY_ITEMS_MAX: usize = 1 << 14;
+
 /// The points that one memtable or segment has of a shard and tenant.
 pub(crate) struct MergeInput<'a> {
     /// Identifies the dictionary across the groups of a merge.
     pub source: usize,
-    pub dictionary: &'a Dictionary,
+    /// `None` if every chunk has its own.
+    pub dictionary: Option<&'a Dictionary>,
     /// Runs in key order.
     pub chunks: Box<dyn Iterator<Item = Result<SeriesChunk, StoreError>> + 'a>,
 }
@@ -39,7 +45,7 @@ impl<'a> MergeInput<'a> {
             let chunk = head.read(entries.clone(), &filter, points_max).map(|(ends, points)| {
                 let mut series = SeriesColumns::default();
                 entries.take(ends.len()).for_each(|entry| series.push(table.get(entry)));
-                SeriesChunk { series, ends, points: points.into_columns() }
+                SeriesChunk { series, ends, points: points.into_columns(), own_dictionary: None }
             });
             let corrupt = |error: FormatError| StoreError::Corrupt {
                 what: "a batch in memory".to_owned(),
@@ -49,7 +55,13 @@ impl<'a> MergeInput<'a> {
             Some(chunk.map_err(corrupt))
                 .filter(|chunk| !chunk.as_ref().is_ok_and(|chunk| chunk.ends.is_empty()))
         };
-        MergeInput { source, dictionary, chunks: Box::new(std::iter::from_fn(read)) }
+        MergeInput { source, dictionary: Some(dictionary), chunks: Box::new(std::iter::from_fn(read)) }
+    }
+
+    /// Returns the dictionary of one of the input's chunks.
+    fn dictionary_of<'s>(&'s self, chunk: &'s SeriesChunk) -> &'s Dictionary {
+        let own = || chunk.own_dictionary.as_deref().map(DictionaryBuilder::dictionary);
+        self.dictionary.or_else(own).expect("the input or its chunk has a dictionary")
     }
 }
 
@@ -57,6 +69,8 @@ impl<'a> MergeInput<'a> {
 struct Cursor<'a> {
     input: MergeInput<'a>,
     chunk: SeriesChunk,
+    /// Translates the dictionary of `chunk` into that of the merge.
+    remapping: Remapping,
     run: usize,
     /// The key of the current run; `None` at the end.
     key: Option<(u64, SeriesId)>,
@@ -69,17 +83,31 @@ impl Cursor<'_> {
         while self.run == self.chunk.ends.len() {
             let Some(chunk) = self.input.chunks.next() else { return Ok(()) };
             (self.chunk, self.run) = (chunk?, 0);
+            if self.input.dictionary.is_none() {
+                self.remapping = Remapping::default();
+            }
         }
-        self.key = Some(RowKey::of_series(self.input.dictionary, self.chunk.series.get(self.run)));
+        let dictionary = self.input.dictionary_of(&self.chunk);
+        self.key = Some(RowKey::of_series(dictionary, self.chunk.series.get(self.run)));
         Ok(())
     }
+}
+
+/// The points of one series id. The chunk has one run per variant, sorted by time, and no key occurs twice in it.
+pub(crate) struct MergedSeries<'a> {
+    pub dictionary: &'a Dictionary,
+    /// For the visitor's translation of `dictionary`. It is reset when the dictionary is replaced.
+    pub remapping: &'a mut Remapping,
+    pub chunk: &'a mut SeriesChunk,
 }
 
 /// Merges the groups of one output segment.
 #[derive(Debug, Default)]
 pub(crate) struct SeriesMerge {
     builder: DictionaryBuilder,
-    remappings: Vec<Remapping>,
+    /// The remappings of the inputs between groups, by [`MergeInput::source`].
+    input_remappings: BTreeMap<usize, Remapping>,
+    output_remapping: Remapping,
     /// The points of the current series id, with one run per variant.
     current: SeriesChunk,
     /// Whether the output lacks a point of the inputs.
@@ -87,18 +115,25 @@ pub(crate) struct SeriesMerge {
 }
 
 impl SeriesMerge {
-    /// Visits the points of each series id, in key order, without those before `floor_unix_nano`. The chunk has one run
-    /// per variant, sorted by time, and no key occurs twice in it. The dictionary is the same in all calls.
+    /// Visits the points of each series id, in key order, without those before `floor_unix_nano`.
     pub(crate) fn merge_group(
         &mut self,
         inputs: Vec<MergeInput<'_>>,
         floor_unix_nano: u64,
-        mut visit: impl FnMut(&Dictionary, &mut SeriesChunk) -> Result<(), StoreError>,
+        mut visit: impl FnMut(MergedSeries<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let cursor = |input| Cursor { input, chunk: SeriesChunk::default(), run: 0, key: None };
-        let mut cursors: Vec<Cursor<'_>> = inputs.into_iter().map(cursor).collect();
+        let mut cursors = Vec::with_capacity(inputs.len());
+        for input in inputs {
+            let remapping = self.input_remappings.remove(&input.source).unwrap_or_default();
+            cursors.push(Cursor { input, chunk: SeriesChunk::default(), remapping, run: 0, key: None });
+        }
         cursors.iter_mut().try_for_each(|cursor| cursor.seek())?;
+        let items_max = bound("merge dictionary", DICTIONARY_ITEMS_MAX);
         while let Some(key) = cursors.iter().filter_map(|cursor| cursor.key).min() {
+            if self.builder.dictionary().posting_list_count() > items_max {
+                *self = SeriesMerge { has_dropped_points: self.has_dropped_points, ..SeriesMerge::default() };
+                cursors.iter_mut().for_each(|cursor| cursor.remapping = Remapping::default());
+            }
             self.current.series.clear();
             self.current.ends.clear();
             self.current.points.clear();
@@ -115,9 +150,15 @@ impl SeriesMerge {
                 self.normalize(floor_unix_nano);
             }
             if !self.current.ends.is_empty() {
-                visit(self.builder.dictionary(), &mut self.current)?;
+                visit(MergedSeries {
+                    dictionary: self.builder.dictionary(),
+                    remapping: &mut self.output_remapping,
+                    chunk: &mut self.current,
+                })?;
             }
         }
+        self.input_remappings
+            .extend(cursors.into_iter().map(|cursor| (cursor.input.source, cursor.remapping)));
         Ok(())
     }
 
@@ -130,17 +171,13 @@ impl SeriesMerge {
         }
     }
 
-    fn add_run(&mut self, Cursor { input, chunk, run, .. }: &mut Cursor<'_>) {
+    fn add_run(&mut self, Cursor { input, chunk, remapping, run, .. }: &mut Cursor<'_>) {
         let rows = chunk.rows(*run);
         if rows.is_empty() {
             return;
         }
-        if self.remappings.len() <= input.source {
-            self.remappings.resize_with(input.source + 1, Remapping::default);
-        }
-        let view =
-            self.builder.import(input.dictionary, &mut self.remappings[input.source], chunk.series.get(*run));
-        let SeriesChunk { series, ends, points } = &mut self.current;
+        let view = self.builder.import(input.dictionary_of(chunk), remapping, chunk.series.get(*run));
+        let SeriesChunk { series, ends, points, .. } = &mut self.current;
         points.append(&mut chunk.points, rows);
         if ends.len().checked_sub(1).is_some_and(|last| series.get(last) == view) {
             ends.pop();

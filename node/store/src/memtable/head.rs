@@ -3,6 +3,7 @@
 //! The batches remain the source of truth. The head is derived from them in the background, and catches up when a query
 //! or the flush needs it, so appends do not wait for it. Nothing is removed: a snapshot is a number of request parts.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,9 +11,9 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use oteld_columnar::batch::{Batch, FormatError};
-use oteld_columnar::model::{PointValue, Shard, Tenant};
+use oteld_columnar::model::{Attributes, PointValue, Shard, Tenant, Window, weight};
 use oteld_columnar::page::{Cell, PointColumns, PointProjection, PointRef, Samples};
-use oteld_columnar::series::{SeriesList, SeriesTable};
+use oteld_columnar::series::{Dictionary, SeriesList, SeriesTable};
 
 use super::MemPart;
 use super::distributions::Distributions;
@@ -30,6 +31,14 @@ enum DecodeError {
 pub(super) const POINT_BYTES: u64 = 20;
 pub(super) const LIST_EXPANSION: u64 = 5;
 
+/// Estimated memory per resource, scope, metric or term, with its hash table entry and posting list, and per attribute of one,
+/// in bytes. Their strings come on top, twice.
+const DICTIONARY_ITEM_BYTES: usize = 380;
+const ATTRIBUTE_BYTES: usize = 80;
+
+/// A flush searches all series of a head for each window, unless its points span more windows than this.
+const UNINDEXED_WINDOWS_MAX: u64 = 4;
+
 /// Marks a series without samples, in place of its group.
 const NONE: u32 = u32::MAX;
 
@@ -39,6 +48,7 @@ const GROWTH_MIN: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Head {
     table: SeriesTable,
+    dictionary_size: DictionarySize,
     /// Whether the posting lists were requested. They are then kept up to date.
     is_indexed: bool,
     /// The entries of the series of each list, by definition hash.
@@ -61,6 +71,35 @@ pub(crate) struct Head {
     /// The parts that cannot be decoded, as indices into `parts`, with the reason.
     failures: Vec<(usize, String)>,
 }
+
+/// The estimated memory of a growing dictionary, and how many of its items that covers.
+#[derive(Debug, Default)]
+struct DictionarySize {
+    bytes: u64,
+    resources: usize,
+    scopes: usize,
+    metrics: usize,
+    terms: usize,
+}
+
+impl DictionarySize {
+    fn update(&mut self, dictionary: &Dictionary) {
+        fn of_new<T>(items: &[T], counted: &mut usize, heap_bytes: impl Fn(&T) -> usize) -> u64 {
+            let new = &items[std::mem::replace(counted, items.len())..];
+            new.iter().map(|item| (DICTIONARY_ITEM_BYTES + heap_bytes(item)) as u64).sum()
+        }
+        let of_attributes = |all: &Attributes| ATTRIBUTE_BYTES * all.len() + 2 * weight::of_attributes(all);
+        let Dictionary { resources, scopes, metrics, terms, .. } = dictionary;
+        self.bytes += of_new(resources, &mut self.resources, |of| of_attributes(&of.attributes))
+            + of_new(scopes, &mut self.scopes, |of| 2 * of.name.len() + of_attributes(&of.attributes))
+            + of_new(metrics, &mut self.metrics, |of| 2 * (of.name.len() + of.description.len()))
+            + of_new(terms, &mut self.terms, |of| 2 * of.value.memory_bytes());
+    }
+}
+
+/// The entries of a head that have points in each window, as sorted triples of window, group and entry.
+#[derive(Debug)]
+pub(crate) struct WindowIndex(Vec<(Window, u32, u32)>);
 
 /// The series that have points in one shard and tenant.
 #[derive(Debug)]
@@ -125,8 +164,38 @@ impl Head {
         Some(self.series[entry as usize].group).filter(|group| *group != NONE).map(|group| group as usize)
     }
 
-    pub(crate) fn find_group(&self, shard: Shard, tenant: &Tenant) -> Option<&HeadGroup> {
-        self.group_numbers.get(&(shard, tenant.clone())).map(|number| &self.groups[*number as usize])
+    /// Indexes the entries by window; `None` if the points are in so few windows that this would not pay.
+    pub(crate) fn index_windows(&self) -> Option<WindowIndex> {
+        let windows = || self.stamps.iter().map(|stamp| Window::of(stamp.time_unix_nano).0);
+        if windows().max()? - windows().min()? < UNINDEXED_WINDOWS_MAX {
+            return None;
+        }
+        let window_of = |sample: &Sample| Window::of(self.stamps[sample.stamp as usize].time_unix_nano);
+        let mut triples = Vec::new();
+        for (entry, series) in (0..).zip(&self.series) {
+            let runs = series.samples.chunk_by(|a, b| window_of(a) == window_of(b));
+            triples.extend(runs.map(|run| (window_of(&run[0]), series.group, entry)));
+        }
+        triples.sort_unstable();
+        Some(WindowIndex(triples))
+    }
+
+    /// Returns the entries of a shard and tenant that may have points in `window`. `index` must be the current result of
+    /// [`Head::index_windows`].
+    pub(crate) fn entries_in(
+        &self,
+        shard: Shard,
+        tenant: &Tenant,
+        window: Window,
+        index: Option<&WindowIndex>,
+    ) -> Cow<'_, [u32]> {
+        let Some(&group) = self.group_numbers.get(&(shard, tenant.clone())) else { return Cow::default() };
+        let Some(WindowIndex(triples)) = index else {
+            return Cow::Borrowed(&self.groups[group as usize].entries);
+        };
+        let rest = &triples[triples.partition_point(|triple| *triple < (window, group, 0))..];
+        let own = rest.iter().take_while(|triple| **triple <= (window, group, u32::MAX));
+        own.map(|(.., entry)| *entry).collect()
     }
 
     /// Returns an upper bound of the number of points that `filter` selects of an entry.
@@ -137,6 +206,11 @@ impl Head {
     /// Returns the size of the histograms and summaries in bytes.
     pub(super) fn distribution_bytes(&self) -> u64 {
         self.distributions.memory_bytes() as u64
+    }
+
+    /// Returns the estimated size of the resources, scopes, metrics and terms in bytes.
+    pub(super) fn dictionary_bytes(&self) -> u64 {
+        self.dictionary_size.bytes
     }
 
     /// Yields the undecodable parts among the first `parts`, each with the reason.
@@ -171,6 +245,7 @@ impl Head {
             series.samples.sort_by_key(|sample| self.stamps[sample.stamp as usize].time_unix_nano);
             series.is_sorted = true;
         }
+        self.dictionary_size.update(self.table.dictionary());
         self.is_indexed |= needs_index;
         if self.is_indexed {
             self.table.update_postings();

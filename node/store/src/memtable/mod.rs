@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use oteld_columnar::batch::{Batch, PartHeader};
 use oteld_columnar::model::{AppliedBodies, RequestId, Shard, Signal, Tenant, Window};
@@ -16,7 +17,7 @@ use oteld_env::cancellation_point;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use head::{Head, HeadFilter};
+pub(crate) use head::{Head, HeadFilter, WindowIndex};
 use part_list::PartList;
 
 /// Identifies a request part (a request's rows for one shard), to detect duplicates.
@@ -33,6 +34,27 @@ pub(crate) struct PartId {
 /// Estimated memory per request part beyond the batch bytes: its entries in the memtable, the request id map
 /// and the log index.
 const PART_OVERHEAD_BYTES: u64 = 256;
+
+/// Estimated memory per resource or scope of log records and spans beyond the batch bytes: its copy, its decoded form and its
+/// stream. An id in a resource makes that most of a memtable.
+const DEFINITION_BYTES: u64 = 768;
+/// So many resources and scopes are not counted. The definition cache has them anyway, and every memtable repeats them.
+const CACHED_DEFINITIONS: usize = 1024;
+
+/// Rows that are older than this when they arrive are a *backfill*.
+const BACKFILL_AGE_MIN: Duration = Duration::from_hours(24);
+
+/// Rows in more windows than this are *spread*: their flush takes long, because each window becomes a file.
+pub(crate) const SPREAD_WINDOWS: usize = 64;
+
+/// The key of the bucket that holds the spread backfills of a signal.
+const SPREAD_BUCKET: Window = Window(0);
+
+/// Returns whether a row with this event time belongs to a backfill. If flushes lag, a store refuses those first, so a batch
+/// should not mix them with other rows.
+pub fn is_backfill(time_unix_nano: u64, now_unix_nano: u64) -> bool {
+    Duration::from_nanos(now_unix_nano.saturating_sub(time_unix_nano)) > BACKFILL_AGE_MIN
+}
 
 /// A memtable is flushed early once queries have read each log record or span this many times on average.
 const READS_WORTH_A_FLUSH: u64 = 32;
@@ -69,8 +91,7 @@ impl MemPart {
         &self.batch.parts()[self.index]
     }
 
-    /// Returns the time window of the request part's earliest row, under which the part and its id are
-    /// indexed.
+    /// Returns the time window of the request part's earliest row, under which its id is indexed.
     pub(crate) fn window(&self) -> Window {
         Window::of(self.header().min_time_unix_nano)
     }
@@ -118,19 +139,27 @@ impl MemParts {
     }
 }
 
-fn share_of(batch: &Batch, rows: u64) -> u64 {
+/// Estimates the encoded size of so many rows of `batch`.
+pub(crate) fn share_of(batch: &Batch, rows: u64) -> u64 {
     (batch.bytes().len() as u64).saturating_mul(rows) / u64::from(batch.row_count()).max(1)
 }
 
-/// A memtable's request parts of one signal that start in the same time window. The list is append-only, so a
-/// reader can take a snapshot by recording its length.
+/// The measured memory of a memtable's heads, in bytes. Batch headers do not reveal it in advance.
+#[derive(Debug, Default)]
+struct HeadSizes {
+    distribution_bytes: AtomicU64,
+    dictionary_bytes: AtomicU64,
+}
+
+/// A memtable's request parts of one signal that start in the same time window, or its spread backfills. The list is
+/// append-only, so a reader can take a snapshot by recording its length.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     parts: RwLock<BucketParts>,
     /// Empty unless the signal is metrics.
     head: RwLock<Head>,
-    /// The memtable's [`Memtable::distribution_bytes`].
-    distribution_bytes: Arc<AtomicU64>,
+    /// Shared with the memtable.
+    head_sizes: Arc<HeadSizes>,
     /// The number of scans that have read the head.
     scans: AtomicU64,
 }
@@ -236,9 +265,12 @@ impl Bucket {
         let mut head = self.head.write();
         let new = head.part_count().min(len)..len;
         let parts: Vec<MemPart> = self.snapshot().range(new).map(|(_, part)| part.clone()).collect();
-        let before = head.distribution_bytes();
+        let distributions_before = head.distribution_bytes();
+        let dictionary_before = head.dictionary_bytes();
         head.extend(&parts, needs_index);
-        self.distribution_bytes.fetch_add(head.distribution_bytes() - before, Ordering::Relaxed);
+        let HeadSizes { distribution_bytes, dictionary_bytes } = &*self.head_sizes;
+        distribution_bytes.fetch_add(head.distribution_bytes() - distributions_before, Ordering::Relaxed);
+        dictionary_bytes.fetch_add(head.dictionary_bytes() - dictionary_before, Ordering::Relaxed);
         RwLockWriteGuard::downgrade(head)
     }
 
@@ -288,7 +320,6 @@ impl Bucket {
 #[derive(Clone, Debug)]
 pub(crate) struct PinnedBucket {
     pub signal: Signal,
-    pub window: Window,
     pub bucket: Arc<Bucket>,
     pub len: usize,
 }
@@ -300,11 +331,17 @@ pub(crate) struct Memtable {
     bytes: u64,
     /// The part of `bytes` that belongs to log records and spans.
     record_bytes: u64,
-    /// The series lists that the batches use, by definition hash, and their encoded size.
+    /// The series lists that each bucket imports into its head, by definition hash, and their encoded size.
+    series_lists: HashSet<(Window, u128)>,
     list_bytes: u64,
-    series_lists: HashSet<u128>,
-    /// The size of the histograms and summaries in the heads. Batch headers do not reveal it in advance.
-    distribution_bytes: Arc<AtomicU64>,
+    /// The value of `list_bytes` at the last [`Memtable::take_unmeasured`].
+    measured_list_bytes: u64,
+    head_sizes: Arc<HeadSizes>,
+    /// The hashes of the resources and scopes of log records and spans.
+    definitions: foldhash::HashSet<u128>,
+    /// Each tenant's share of [`Memtable::bytes`], and the largest share.
+    tenant_bytes: foldhash::HashMap<Tenant, u64>,
+    tenant_bytes_max: u64,
     /// The number of request parts of logs and spans.
     parts: usize,
     rows: BTreeMap<Signal, u64>,
@@ -322,25 +359,57 @@ impl Memtable {
     /// Inserts the `accepted` request parts of a batch that is already durable in the WAL.
     pub(crate) fn insert(&mut self, batch: &Batch, accepted: &[usize], now_unix_nano: u64) {
         self.since_unix_nano.get_or_insert(now_unix_nano);
-        let bytes = batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
-        self.bytes += bytes;
-        if batch.signal() == Signal::Metrics {
-            let new_lists = batch.series_lists().filter(|list| self.series_lists.insert(list.hash));
-            self.list_bytes += new_lists.map(|list| list.bytes.len() as u64).sum::<u64>();
-        } else {
+        let bytes_before = self.bytes();
+        let mut bytes = batch.bytes().len() as u64 + PART_OVERHEAD_BYTES * accepted.len() as u64;
+        if batch.signal() != Signal::Metrics {
+            bytes += self.add_definitions(batch);
             self.record_bytes += bytes;
             self.parts += accepted.len();
         }
+        self.bytes += bytes;
+        let mut last_bucket = None;
         for index in accepted {
             let part = MemPart { batch: batch.clone(), index: *index };
             *self.rows.entry(batch.signal()).or_default() += part.row_count();
             self.note_windows(&part);
             let PartId { signal, window, request, digest, shard } = part.id();
             self.requests.entry((signal, window, request)).or_default().insert(digest, shard);
-            let bucket = self.buckets.entry((batch.signal(), part.window())).or_insert_with(|| {
-                Arc::new(Bucket { distribution_bytes: self.distribution_bytes.clone(), ..Bucket::default() })
-            });
-            bucket.push(part, now_unix_nano);
+            let key = self.bucket_of(&part, now_unix_nano);
+            if signal == Signal::Metrics && last_bucket.replace(key) != Some(key) {
+                let new_lists =
+                    batch.series_lists().filter(|list| self.series_lists.insert((key, list.hash)));
+                self.list_bytes += new_lists.map(|list| list.bytes.len() as u64).sum::<u64>();
+            }
+            let create = || Arc::new(Bucket { head_sizes: self.head_sizes.clone(), ..Bucket::default() });
+            self.buckets.entry((signal, key)).or_insert_with(create).push(part, now_unix_nano);
+        }
+        self.add_tenant_bytes(batch, accepted, self.bytes() - bytes_before);
+    }
+
+    /// Counts the resources and scopes of a batch of log records or spans, and returns the memory of the new ones in bytes.
+    fn add_definitions(&mut self, batch: &Batch) -> u64 {
+        let counted = self.definitions.len().max(CACHED_DEFINITIONS);
+        self.definitions.extend(batch.definition_hashes());
+        DEFINITION_BYTES * self.definitions.len().saturating_sub(counted) as u64
+    }
+
+    /// Returns the key of a request part's bucket. Spread backfills share one, because every bucket has its own head, with
+    /// all series of its batches, and every query pins all buckets.
+    fn bucket_of(&self, part: &MemPart, now_unix_nano: u64) -> Window {
+        let header = part.header();
+        let first = part.window();
+        let is_wide = Window::of(header.max_time_unix_nano).0.abs_diff(first.0) >= SPREAD_WINDOWS as u64;
+        let is_spread = is_wide || self.buckets.len() >= SPREAD_WINDOWS;
+        if is_spread && is_backfill(header.min_time_unix_nano, now_unix_nano) { SPREAD_BUCKET } else { first }
+    }
+
+    /// Divides `bytes` evenly among the `accepted` request parts, and adds them to the shares of their tenants.
+    fn add_tenant_bytes(&mut self, batch: &Batch, accepted: &[usize], bytes: u64) {
+        let tenant_of = |part: &usize| &batch.parts()[*part].tenant;
+        for parts in accepted.chunk_by(|a, b| tenant_of(a) == tenant_of(b)) {
+            let total = self.tenant_bytes.entry(tenant_of(&parts[0]).clone()).or_default();
+            *total += bytes * parts.len() as u64 / accepted.len() as u64;
+            self.tenant_bytes_max = self.tenant_bytes_max.max(*total);
         }
     }
 
@@ -383,8 +452,31 @@ impl Memtable {
     /// Approximate memory usage in bytes, once the heads are built.
     pub(crate) fn bytes(&self) -> u64 {
         let points = self.rows.get(&Signal::Metrics).unwrap_or(&0);
-        let distributions = self.distribution_bytes.load(Ordering::Relaxed);
-        self.bytes + head::LIST_EXPANSION * self.list_bytes + head::POINT_BYTES * points + distributions
+        let distributions = self.head_sizes.distribution_bytes.load(Ordering::Relaxed);
+        // Unique label values, such as ids, expand far more than ordinary series.
+        let dictionaries = self.head_sizes.dictionary_bytes.load(Ordering::Relaxed);
+        let series = dictionaries.max(head::LIST_EXPANSION * self.list_bytes);
+        self.bytes + series + head::POINT_BYTES * points + distributions
+    }
+
+    /// Returns a tenant's approximate share of [`Memtable::bytes`].
+    pub(crate) fn tenant_bytes(&self, tenant: &Tenant) -> u64 {
+        self.tenant_bytes.get(tenant).copied().unwrap_or_default()
+    }
+
+    /// Returns the largest [`Memtable::tenant_bytes`].
+    pub(crate) fn tenant_bytes_max(&self) -> u64 {
+        self.tenant_bytes_max
+    }
+
+    /// Returns the buckets of points if at least `list_bytes_min` of series lists have been added since it last did. The
+    /// caller should update their heads, so that [`Memtable::bytes`] includes the actual size of these series.
+    pub(crate) fn take_unmeasured(&mut self, list_bytes_min: u64) -> Vec<PinnedBucket> {
+        if self.list_bytes - self.measured_list_bytes < list_bytes_min {
+            return Vec::new();
+        }
+        self.measured_list_bytes = self.list_bytes;
+        self.pin().filter(|pinned| pinned.signal == Signal::Metrics).collect()
     }
 
     /// The part of [`Memtable::bytes`] that belongs to points.
@@ -456,9 +548,8 @@ impl Memtable {
 
     /// Returns a point-in-time view of each bucket.
     pub(crate) fn pin(&self) -> impl Iterator<Item = PinnedBucket> {
-        self.buckets.iter().map(|((signal, window), bucket)| PinnedBucket {
+        self.buckets.iter().map(|((signal, _), bucket)| PinnedBucket {
             signal: *signal,
-            window: *window,
             bucket: bucket.clone(),
             len: bucket.parts.read().parts.len(),
         })
@@ -478,6 +569,9 @@ impl Memtable {
 mod tests {
     use oteld_columnar::batch::PartRows;
     use oteld_columnar::model::sample::Sample;
+    use oteld_columnar::model::{
+        Attributes, MetricRow, Point, PointValue, Resource, Rows, Series, SeriesId, SpanRow, Stream, StreamId,
+    };
     use oteld_env::Random;
 
     use super::*;
@@ -514,6 +608,70 @@ mod tests {
             memtable.insert(&Batch::encode(signal, vec![part]), &[0], 0);
             let expected = if signal == Signal::Metrics { (memtable.bytes(), 0) } else { (0, 5) };
             assert_eq!((memtable.point_bytes(), memtable.record_count()), expected);
+        }
+    }
+
+    /// Returns a batch with one part.
+    fn batch_of(request: u64, rows: Rows) -> Batch {
+        let request = RequestId(request.into());
+        let part =
+            PartRows { request, digest: 1, tenant: Tenant::default(), shard: Shard(0), epoch: 1, rows };
+        Batch::encode(part.rows.signal(), vec![part])
+    }
+
+    fn sample_rows(signal: Signal, time_unix_nano: Range<u64>, count: usize) -> Rows {
+        let sample = Sample { tenant: Tenant::default(), time_unix_nano, request: RequestId(1) };
+        sample.rows(&Random::from_seed(1), signal, count)
+    }
+
+    #[test]
+    fn spread_backfills_share_a_bucket_without_live_rows() {
+        let now = 5000 * Window::NANOS;
+        let mut memtable = Memtable::default();
+        for window in (1..500).chain([5000]) {
+            let start = window * Window::NANOS;
+            memtable.insert(&batch_of(window, sample_rows(Signal::Logs, start..start + 1, 1)), &[0], now);
+        }
+        assert_eq!(memtable.pin().count(), SPREAD_WINDOWS + 2);
+        assert_eq!(memtable.pin().last().unwrap().len, 1);
+        assert!(memtable.overlaps(Signal::Logs, Window(499)));
+    }
+
+    #[test]
+    fn size_includes_unique_resources_and_label_values() {
+        const ROWS: usize = 5000;
+        for (signal, id_len) in [(Signal::Traces, 36), (Signal::Metrics, 36), (Signal::Metrics, 1000)] {
+            let id = |number: usize| Attributes::from_iter([("id", format!("{number:x>id_len$}"))]);
+            let rows = match sample_rows(signal, 1..1000, 1) {
+                Rows::Metrics(rows) => Rows::Metrics(Vec::from_iter((0..ROWS).map(|number| {
+                    let attributes = id(number);
+                    let series =
+                        Series { id: SeriesId(number as u128), attributes, ..Series::clone(&rows[0].series) };
+                    let point =
+                        Point { exemplars: Vec::new(), value: PointValue::Int(1), ..rows[0].point.clone() };
+                    MetricRow { series: Arc::new(series), point }
+                }))),
+                Rows::Traces(rows) => Rows::Traces(Vec::from_iter((0..ROWS).map(|number| {
+                    let resource = Arc::new(Resource { attributes: id(number), ..Resource::default() });
+                    let stream = Stream { id: StreamId(number as u128), resource, scope: Arc::default() };
+                    SpanRow { stream: Arc::new(stream), span: rows[0].span.clone() }
+                }))),
+                Rows::Logs(_) => unreachable!(),
+            };
+            let encoded = batch_of(1, rows).bytes().clone();
+            let mut memtable = Memtable::default();
+            let allocated = allocation_counter::measure(|| {
+                let batch = Batch::parse(encoded.clone()).unwrap();
+                memtable.insert(&batch, &[0], 0);
+                batch.open(&[0]).unwrap();
+                memtable.take_unmeasured(1).iter().for_each(|pinned| drop(pinned.bucket.head(1, true)));
+            });
+            let allocated = allocated.bytes_current as u64;
+            assert!(
+                allocated < 3 * memtable.bytes(),
+                "{signal:?}: {} of {allocated} bytes",
+                memtable.bytes()
+            );
         }
     }
 

@@ -14,6 +14,7 @@ pub(crate) mod deleted;
 mod directory;
 pub(crate) mod faults;
 mod file;
+pub(crate) mod footprint;
 pub(crate) mod group_bytes;
 mod ids;
 mod key;

@@ -22,6 +22,7 @@ use crate::segment::deleted::{DeletionVector, Evaluation};
 use crate::segment::directory::Section;
 use crate::segment::faults::{ObjectFault, ObjectFaults};
 use crate::segment::file::read_section;
+use crate::segment::footprint::Footprint;
 use crate::segment::group_bytes::GroupBytes;
 use crate::segment::linked_columns::LiteralCache;
 use crate::segment::location::{Lineage, SegmentLocation};
@@ -108,6 +109,8 @@ pub(crate) struct OpenSegment {
     id_digests: OnceLock<Box<[u64]>>,
     /// The result of [`OpenSegment::group_bytes`].
     group_bytes: OnceLock<Box<[GroupBytes]>>,
+    /// Set by [`OpenSegment::measure`].
+    footprint: OnceLock<Footprint>,
     pub evaluation: Mutex<Evaluation>,
     /// Held while tombstones are evaluated, so that concurrent readers share the work.
     pub evaluating: Mutex<()>,
@@ -175,6 +178,7 @@ impl OpenSegment {
             has_expired,
             id_digests: OnceLock::new(),
             group_bytes: OnceLock::new(),
+            footprint: OnceLock::new(),
         }
     }
 
@@ -263,6 +267,20 @@ impl OpenSegment {
             _ => GroupBytes::of(&*self.directory()?),
         };
         Ok(self.group_bytes.get_or_init(|| groups))
+    }
+
+    /// Determines the segment's [footprint](Footprint::of), unless it is known. Blocks on I/O.
+    pub(crate) fn measure(&self, unit_bytes: u64) -> Result<(), SegmentError> {
+        if self.footprint.get().is_none() {
+            let footprint = self.check_loss(Footprint::of(self.read()?.segment(), unit_bytes))?;
+            self.footprint.get_or_init(|| footprint);
+        }
+        Ok(())
+    }
+
+    /// Returns the result of [`OpenSegment::measure`]; `None` if that has not been called.
+    pub(crate) fn footprint(&self) -> Option<&Footprint> {
+        self.footprint.get()
     }
 
     /// Returns the segment's tenants, sorted. May block on I/O if the manifest does not list them.

@@ -65,7 +65,7 @@ impl Segment {
     }
 
     /// Returns the underlying [`SegmentFile`].
-    pub(super) fn segment_file(&self) -> &Arc<SegmentFile> {
+    pub(crate) fn segment_file(&self) -> &Arc<SegmentFile> {
         &self.file
     }
 
@@ -193,19 +193,22 @@ impl Segment {
         page.read(&page.rows, &Projection::KEYS).map_err(SegmentError::corrupt(self.path()))
     }
 
-    /// Reads the log records or spans of a page whose event time is at least `floor_unix_nano`, with their keys.
+    /// Reads the log records or spans at `rows` of a page whose event time is at least `floor_unix_nano`, with their keys.
     ///
     /// # Panics
     /// If `index` is out of range, or this is a metrics segment.
     pub(crate) fn records(
         &self,
         index: usize,
+        rows: &Range<usize>,
         floor_unix_nano: u64,
         deleted: Option<&DeletionVector>,
     ) -> Result<Vec<(RowKey, RecordRef)>, SegmentError> {
         let mut page = self.read_page(&*self.file()?, index)?;
-        if let Some(is_live) = deleted.and_then(|deleted| deleted.live_records(index)) {
-            page.rows = page.rows.narrow(is_live);
+        let is_kept = deleted.and_then(|deleted| deleted.live_records(index));
+        if is_kept.is_some() || rows.len() < page.rows.len() {
+            let is_read = |row| rows.contains(&row) && is_kept.as_ref().is_none_or(|is_kept| is_kept(row));
+            page.rows = page.rows.narrow(is_read);
         }
         let decode = |page: &OpenPage<'_>| {
             if page.rows.is_empty() {

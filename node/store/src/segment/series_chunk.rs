@@ -6,7 +6,7 @@ use std::sync::Arc;
 use oteld_columnar::column::retain_by_mask;
 use oteld_columnar::model::MetricRow;
 use oteld_columnar::page::PointColumns;
-use oteld_columnar::series::{Dictionary, SeriesColumns};
+use oteld_columnar::series::{Dictionary, DictionaryBuilder, Remapping, SeriesColumns};
 use oteld_env::DiskFile;
 
 use super::deleted::DeletionVector;
@@ -21,11 +21,30 @@ pub(crate) struct SeriesChunk {
     /// Where each run ends in `points`.
     pub ends: Vec<usize>,
     pub points: PointColumns,
+    /// The dictionary of `series`, if that is not the one of their memtable or segment.
+    pub own_dictionary: Option<Box<DictionaryBuilder>>,
 }
 
 impl SeriesChunk {
     pub(crate) fn rows(&self, run: usize) -> Range<usize> {
         run.checked_sub(1).map_or(0, |previous| self.ends[previous])..self.ends[run]
+    }
+
+    /// Returns the points at `rows`, which may extend past the end, with a copy of what they use of `dictionary`.
+    pub(crate) fn detach(mut self, dictionary: &Dictionary, rows: &Range<usize>) -> Self {
+        let mut detached = SeriesChunk::default();
+        let mut builder = Box::<DictionaryBuilder>::default();
+        let mut remapping = Remapping::default();
+        for run in 0..self.ends.len() {
+            let all = self.rows(run);
+            let kept = all.start.max(rows.start)..all.end.min(rows.end);
+            if !kept.is_empty() {
+                detached.series.push(builder.import(dictionary, &mut remapping, self.series.get(run)));
+                detached.points.append(&mut self.points, kept);
+                detached.ends.push(detached.points.len());
+            }
+        }
+        SeriesChunk { own_dictionary: Some(builder), ..detached }
     }
 
     /// Moves the points out as rows.

@@ -16,7 +16,7 @@ use oteld_columnar::model::{
 use oteld_columnar::page::{
     self, ColumnBatch, Field, OpenPage, PageColumns, PointFilter, PointProjection, Projection, RecordRef,
 };
-use oteld_columnar::series::SeriesTable;
+use oteld_columnar::series::{Remapping, SeriesTable};
 use oteld_env::Random;
 use proptest::prelude::*;
 
@@ -65,6 +65,7 @@ fn bits(row: &SegmentRow) -> Vec<u8> {
 struct RowWriter {
     segment: SegmentWriter,
     series: SeriesTable,
+    remapping: Remapping,
 }
 
 impl RowWriter {
@@ -82,7 +83,8 @@ impl RowWriter {
                 let mut chunk = SeriesChunk { ends: vec![1], ..SeriesChunk::default() };
                 chunk.series.push(self.series.get(entry));
                 chunk.points.push(row.point);
-                return self.segment.push_series(shard, tenant, self.series.dictionary(), &mut chunk);
+                let dictionary = self.series.dictionary();
+                return self.segment.push_series(shard, tenant, dictionary, &mut self.remapping, &mut chunk);
             }
             SegmentRow::Log(row) => Rows::Logs(vec![row]),
             SegmentRow::Span(row) => Rows::Traces(vec![row]),
@@ -104,7 +106,7 @@ impl Fixture {
 
     fn create(&self, signal: Signal, window: Window) -> RowWriter {
         let segment = SegmentWriter::create(&*self.disk, Path::new("segment"), signal, window).unwrap();
-        RowWriter { segment, series: SeriesTable::default() }
+        RowWriter { segment, series: SeriesTable::default(), remapping: Remapping::default() }
     }
 
     fn write(&self, signal: Signal, rows: &Sorted, ids: &[AppliedId]) -> SegmentInfo {

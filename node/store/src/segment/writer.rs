@@ -58,8 +58,6 @@ pub struct SegmentWriter {
     entities: Entities,
     /// The series of a metrics segment.
     series_index: Option<Box<SeriesWriter>>,
-    /// Translates the dictionary of [`SegmentWriter::push_series`].
-    remapping: Remapping,
     streams: Vec<(Arc<Stream>, Owner)>,
     groups: Vec<Group>,
     pages: Vec<PageInfo>,
@@ -129,7 +127,6 @@ impl SegmentWriter {
             window,
             entities: Entities::default(),
             series_index: (signal == Signal::Metrics).then(Box::default),
-            remapping: Remapping::default(),
             streams: Vec::new(),
             groups: Vec::new(),
             pages: Vec::new(),
@@ -215,7 +212,7 @@ impl SegmentWriter {
     }
 
     /// Moves the points of one series id into the segment. `chunk` has one non-empty run per variant, sorted by time.
-    /// All calls must pass the same dictionary.
+    /// Each dictionary needs its own `remapping`, and may grow.
     ///
     /// # Panics
     /// Same as [`SegmentWriter::push_record`].
@@ -224,6 +221,7 @@ impl SegmentWriter {
         shard: Shard,
         tenant: &Tenant,
         dictionary: &Dictionary,
+        remapping: &mut Remapping,
         chunk: &mut SeriesChunk,
     ) -> Result<(), SegmentError> {
         for run in 0..chunk.ends.len() {
@@ -234,7 +232,7 @@ impl SegmentWriter {
             let key = RowKey { prefix, id: id.0, time_unix_nano: times[rows.start], item: 0, ordinal: 0 };
             self.last.take_if(|_| run > 0);
             self.advance(shard, tenant, key, times[rows.end - 1])?;
-            self.add_points(dictionary, view, &mut chunk.points, rows)?;
+            self.add_points(dictionary, remapping, view, &mut chunk.points, rows)?;
         }
         Ok(())
     }
@@ -272,6 +270,7 @@ impl SegmentWriter {
     fn add_points(
         &mut self,
         dictionary: &Dictionary,
+        remapping: &mut Remapping,
         series: SeriesView<'_>,
         points: &mut PointColumns,
         mut rows: Range<usize>,
@@ -281,7 +280,7 @@ impl SegmentWriter {
         let index = self.series_index.as_mut().expect("the segment has a series index");
         let entry = index.push(
             dictionary,
-            &mut self.remapping,
+            remapping,
             series,
             points.times[rows.start]..=points.times[rows.end - 1],
             may_continue,

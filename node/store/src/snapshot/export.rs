@@ -11,6 +11,7 @@ use std::sync::Arc;
 use oteld_columnar::model::{Shard, Signal, Window};
 
 use super::{SegmentOffer, Snapshot};
+use crate::compaction::memory;
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::compaction::retention::split_tenants;
 use crate::engine::Engine;
@@ -126,8 +127,11 @@ impl Exporter {
 
             for shards in &in_chunks(&inputs, merged, self.engine.options.compact_bytes_max) {
                 let selection = ShardSelection { shards: Some(shards), dropped: &snapshot.dropped };
-                let export = self.export_window(snapshot, &inputs, selection, &floors)?;
-                offers.extend(export.map(|export| snapshot.offer(&export)).transpose()?);
+                // Duplicates remain between segments that do not fit into one merge. Queries count them once.
+                for inputs in memory::divide(&self.engine, &inputs)? {
+                    let export = self.export_window(snapshot, inputs, selection, &floors)?;
+                    offers.extend(export.map(|export| snapshot.offer(&export)).transpose()?);
+                }
             }
         }
         Ok(offers)
@@ -160,6 +164,7 @@ impl Exporter {
         }
 
         // A merge yields each key once, so stored rows in excess of the merged rows are duplicates.
+        let _memory = memory::reserve(&self.engine, inputs)?;
         let inputs = merge::read_all(&self.engine, inputs)?;
         let selection = ShardSelection { shards: Some(&suspects), ..selection };
         let mut surplus: BTreeMap<Shard, u64> = BTreeMap::new();
