@@ -21,6 +21,7 @@
 //! waiting for the first is futile. The turns are then much shorter.
 
 pub(crate) mod objects;
+mod object_sets;
 mod reconcile;
 mod coalesce;
 mod purge;

@@ -1,20 +1,22 @@
 //! One tiering pass over a time window: reuses (adopts) objects that other replicas have uploaded if they
 //! match the local data, and uploads the remaining shards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use oteld_columnar::model::{RequestId, Shard};
 use oteld_env::{Object, Objects};
 
+use super::object_sets::{SetMember, complete_uploads};
 use super::shards_of;
 use crate::compaction::digest::{self, ShardDigest};
+use crate::compaction::memory;
 use crate::compaction::merge::{self, ShardSelection, Target, segment_read_error};
 use crate::engine::{Engine, segments_dir};
 use crate::error::{StoreError, check_cancelled};
 use crate::manifest::dropped_shards::DroppedShards;
 use crate::manifest::floors::Floors;
-use crate::segment::location::{SegmentLocation, shared_folder};
+use crate::segment::location::{Lineage, SegmentLocation, shared_folder};
 use crate::segment::open::{OpenSegment, SegmentContext};
 use crate::segment::paths::index_path;
 use crate::segment::trash::{PartialFileGuard, PendingSegments};
@@ -29,9 +31,12 @@ const READ_ATTEMPTS_MAX: u32 = 3;
 pub(super) struct Progress {
     /// Per-shard digests of this replica's rows, computed on first use.
     own: Option<BTreeMap<Shard, ShardDigest>>,
-    /// Shards whose rows are all in the object store or expired.
+    /// Shards whose rows are all in the object store, expired, or in `unsent`.
     done: BTreeSet<Shard>,
-    /// Names of the objects that this replica has uploaded or has already compared with its local data.
+    /// The remaining objects of a set. A pass that follows a failure continues with them.
+    unsent: VecDeque<Upload>,
+    /// Names of the objects that this replica has uploaded or has already compared with its local data. A set
+    /// has the name of its first object.
     seen: BTreeSet<String>,
     read_failures: BTreeMap<String, u32>,
     /// Whether another replica has uploaded only some of a shard's local requests, because the others arrived later.
@@ -52,6 +57,14 @@ impl Progress {
         self.done.extend(tiered.shared_for.iter().flatten());
         self.outputs.push(segment);
     }
+}
+
+/// The rows of one object that this replica uploads.
+#[derive(Debug)]
+struct Upload {
+    inputs: Vec<Arc<OpenSegment>>,
+    shards: BTreeSet<Shard>,
+    member: Option<SetMember>,
 }
 
 /// One tiering pass over a time window. Its methods perform blocking I/O.
@@ -112,6 +125,13 @@ impl TieringPass {
     /// object store.
     pub(super) fn run(&self, progress: &mut Progress, is_turn: bool) -> Result<bool, StoreError> {
         loop {
+            while let Some(upload) = progress.unsent.front() {
+                check_cancelled()?;
+                let uploaded = self.upload(upload)?;
+                progress.unsent.pop_front();
+                uploaded.into_iter().for_each(|segment| progress.add(segment));
+            }
+
             // List again before each upload: uploads are slow, and other replicas may have added objects.
             let found = self.adopt_existing(progress);
             let left = &self.shards - &progress.done;
@@ -123,8 +143,12 @@ impl TieringPass {
                 return Ok(false);
             }
             let shards = self.next_shards(left)?;
-            if let Some(segment) = self.upload(&shards)? {
-                progress.add(segment);
+            match &memory::divide(&self.engine, &self.inputs)?[..] {
+                [_] => {
+                    let upload = Upload { inputs: self.inputs.clone(), shards: shards.clone(), member: None };
+                    self.upload(&upload)?.into_iter().for_each(|segment| progress.add(segment));
+                }
+                merges => progress.unsent = self.plan_set(merges, &shards),
             }
             progress.done.extend(shards);
         }
@@ -133,22 +157,25 @@ impl TieringPass {
     fn adopt_existing(&self, progress: &mut Progress) -> Result<(), StoreError> {
         let found = self.objects.list(&self.folder).map_err(|error| failed(LIST_OBJECTS, &error))?;
         let mut outcome = Ok(());
-        for object in found {
+        for objects in complete_uploads(found) {
+            let name = objects[0].name.clone();
             let wanted = &self.shards - &progress.done;
-            let tries = progress.read_failures.get(&object.name).copied().unwrap_or_default();
-            if wanted.is_empty() || tries >= READ_ATTEMPTS_MAX || progress.seen.contains(&object.name) {
+            let tries = progress.read_failures.get(&name).copied().unwrap_or_default();
+            if wanted.is_empty() || tries >= READ_ATTEMPTS_MAX || progress.seen.contains(&name) {
                 continue;
             }
-            let compared = self.compare(&object, wanted, progress);
-            // The object is read only once, so do not let it displace cached query data.
-            self.objects.invalidate(&object, 0..object.bytes);
+            let compared = self.compare(&objects, wanted, progress);
+            // The objects are read only once, so do not let them displace cached query data.
+            objects.iter().for_each(|object| self.objects.invalidate(object, 0..object.bytes));
             match compared {
-                Ok(Some(segment)) => progress.add(segment),
-                Ok(None) => drop(progress.seen.insert(object.name)),
+                Ok(segments) => {
+                    progress.seen.insert(name);
+                    segments.into_iter().for_each(|segment| progress.add(segment));
+                }
                 Err(Failure::Local(error)) => return Err(error),
                 Err(Failure::Object(error)) => {
                     check_cancelled()?;
-                    progress.read_failures.insert(object.name, tries + 1);
+                    progress.read_failures.insert(name, tries + 1);
                     outcome = Err(error);
                 }
             }
@@ -156,81 +183,110 @@ impl TieringPass {
         outcome
     }
 
-    /// Compares another replica's uploaded `object` with local data, shard by shard. Returns a segment backed
-    /// by the object, limited to the `shards` whose rows and request ids match exactly, or `None` if none
-    /// match.
+    /// Compares another replica's upload, a single object or a set, with local data, shard by shard. Returns segments backed
+    /// by the `objects`, limited to the `shards` whose rows and request ids match exactly; none if no shard matches.
     fn compare(
         &self,
-        object: &Object,
+        objects: &[Object],
         mut shards: BTreeSet<Shard>,
         progress: &mut Progress,
-    ) -> Result<Option<Arc<OpenSegment>>, Failure> {
+    ) -> Result<Vec<Arc<OpenSegment>>, Failure> {
         let engine = &self.engine;
         let disk = &self.engine.env.disk;
-        let place = SegmentLocation::whole_object(disk.clone(), self.objects.clone(), object.clone());
-        let file = match SegmentFile::open_at(&place) {
-            Ok(file) => file,
-            Err(error) => return skip_object(object, &error),
-        };
-        shards.retain(|shard| file.info().shards.contains(shard));
-        if (file.info().signal, file.info().window) != self.inputs[0].key() || shards.is_empty() {
-            return Ok(None);
+        let mut files = Vec::with_capacity(objects.len());
+        for object in objects {
+            let place = SegmentLocation::whole_object(disk.clone(), self.objects.clone(), object.clone());
+            match SegmentFile::open_at(&place) {
+                Ok(file) if (file.info().signal, file.info().window) == self.inputs[0].key() => {
+                    files.push(file)
+                }
+                Ok(_) => return Ok(Vec::new()),
+                Err(error) => return skip_object(object, &error),
+            }
+        }
+        shards.retain(|shard| files.iter().any(|file| file.info().shards.contains(shard)));
+        if shards.is_empty() {
+            return Ok(Vec::new());
         }
 
         // Both request ids and rows must match (PROTOCOL, S2). Equal bytes imply that. Otherwise the ids come first, because
         // comparing them reads no pages.
-        let is_identical = self.is_identical(&file) || oteld_env::mutant("shared-rows-not-compared");
+        let is_identical = matches!(&files[..], [only] if self.is_identical(only))
+            || oteld_env::mutant("shared-rows-not-compared");
         if !is_identical {
-            match file.ids() {
-                Ok(ids) => self.retain_matching_shards(object, &mut shards, &ids, progress)?,
-                Err(error) => return skip_object(object, &error),
+            let mut ids = Vec::new();
+            for (object, file) in objects.iter().zip(&files) {
+                match file.ids() {
+                    Ok(of_file) => ids.extend(of_file),
+                    Err(error) => return skip_object(object, &error),
+                }
             }
+            self.retain_matching_shards(&objects[0], &mut shards, &ids, progress)?;
             if shards.is_empty() {
-                return Ok(None);
+                return Ok(Vec::new());
             }
         }
 
-        // Open the object as a tiered segment. The guard discards the local index unless the object is adopted.
-        let number = engine.new_segment_id();
-        let path = index_path(&segments_dir(&engine.options), number);
-        let unfinished = PartialFileGuard::new(&engine.home.trash, &path);
-        let end_start = {
+        // Open the objects as tiered segments. The guards discard the local index of each that is not adopted.
+        let numbers = Vec::from_iter(objects.iter().map(|_| engine.new_segment_id()));
+        let paths =
+            Vec::from_iter(numbers.iter().map(|number| index_path(&segments_dir(&engine.options), *number)));
+        let unfinished =
+            Vec::from_iter(paths.iter().map(|path| PartialFileGuard::new(&engine.home.trash, path)));
+        let mut end_starts = Vec::with_capacity(files.len());
+        for (file, path) in files.iter().zip(&paths) {
             let _directory = engine.use_directory()?;
-            file.write_index(&**disk, &path).map_err(|error| failed("write a segment index", &error))?
-        };
-        let segment = |shared_for: &BTreeSet<Shard>, home| {
-            let object = object.clone();
-            let shared_for = Some(shared_for.clone());
-            let tiered = TieredSegment { object, file: number, end_start, shared_for };
-            Arc::new(OpenSegment::new(self.meta(number, &file, tiered), path.clone(), home))
+            end_starts.push(
+                file.write_index(&**disk, path).map_err(|error| failed("write a segment index", &error))?,
+            );
+        }
+        // Returns `None` if the object has none of the shards.
+        let segment = |index: usize, shards: &BTreeSet<Shard>, home: &SegmentContext| {
+            let file = &files[index];
+            let own =
+                BTreeSet::from_iter(file.info().shards.iter().copied().filter(|of| shards.contains(of)));
+            let shared_for = Some((!own.is_empty()).then_some(own)?);
+            let object = objects[index].clone();
+            let tiered =
+                TieredSegment { object, file: numbers[index], end_start: end_starts[index], shared_for };
+            let meta = self.meta(numbers[index], file, tiered);
+            Some(Arc::new(OpenSegment::new(meta, paths[index].clone(), home.clone())))
         };
 
         if !is_identical {
+            // Corruption in an object that is not adopted yet is no data loss of this store, so it has its own context.
+            let cache_bytes_max = engine.options.segment_cache_bytes_max;
+            let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(self.objects.clone()));
+            let theirs = Vec::from_iter((0..files.len()).filter_map(|index| segment(index, &shards, &home)));
             // The local digests are computed once for all candidate objects.
             if progress.own.is_none() {
                 progress.own = Some(self.digests(&self.inputs, &self.shards)?);
             }
             let own = progress.own.as_ref().expect("read above");
-            // Corruption in an object that is not adopted yet is no data loss of this store, so it has its own context.
-            let cache_bytes_max = engine.options.segment_cache_bytes_max;
-            let home = SegmentContext::new(disk.clone(), cache_bytes_max, Some(self.objects.clone()));
-            let theirs = match self.digests(&[segment(&shards, home)], &shards) {
+            let theirs = match self.digests(&theirs, &shards) {
                 Ok(theirs) => theirs,
-                // Either the object is corrupt or the object store did not respond.
+                // Either an object is corrupt or the object store did not respond.
                 Err(error) => {
-                    return file
-                        .verify()
-                        .map_or_else(|found| skip_object(object, &found), |()| Err(Failure::Object(error)));
+                    let mut all = objects.iter().zip(&files);
+                    return match all.find_map(|(object, file)| Some((object, file.verify().err()?))) {
+                        Some((object, found)) => skip_object(object, &found),
+                        None => Err(Failure::Object(error)),
+                    };
                 }
             };
             shards.retain(|shard| own.get(shard) == theirs.get(shard));
             if shards.is_empty() {
-                log_difference(object, "rows");
-                return Ok(None);
+                log_difference(&objects[0], "rows");
             }
         }
-        unfinished.finish();
-        Ok(Some(segment(&shards, engine.home.clone())))
+        let mut adopted = Vec::new();
+        for (index, unfinished) in unfinished.into_iter().enumerate() {
+            if let Some(segment) = segment(index, &shards, &engine.home) {
+                unfinished.finish();
+                adopted.push(segment);
+            }
+        }
+        Ok(adopted)
     }
 
     /// Returns whether an object has the same bytes as the only local segment. Compaction is deterministic, so that is usual
@@ -284,7 +340,7 @@ impl TieringPass {
     /// temporary segment.
     fn next_shards(&self, left: BTreeSet<Shard>) -> Result<BTreeSet<Shard>, StoreError> {
         check_cancelled()?;
-        if self.is_whole(&left) {
+        if is_whole(&self.inputs, &left) {
             return Ok(left);
         }
         let options = &self.engine.options;
@@ -294,7 +350,7 @@ impl TieringPass {
         // May use space reserved for appends, because tiering frees disk space.
         let bytes_max =
             options.compact_bytes_max.min(free.saturating_sub(options.min_free_bytes).max(free / 4));
-        let bytes = self.shard_bytes();
+        let bytes = shard_bytes(&self.inputs);
         let mut next = BTreeSet::new();
         let mut sum = 0;
         for shard in left {
@@ -307,35 +363,37 @@ impl TieringPass {
         Ok(next)
     }
 
-    fn shard_bytes(&self) -> BTreeMap<Shard, u64> {
-        let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
-        for (shard, of) in self.inputs.iter().flat_map(|segment| segment.shard_bytes()) {
-            *bytes.entry(shard).or_default() += of;
-        }
-        bytes
+    /// Plans a set with one object for each of `merges` that has rows of `shards`.
+    fn plan_set(&self, merges: &[&[Arc<OpenSegment>]], shards: &BTreeSet<Shard>) -> VecDeque<Upload> {
+        let with_shards =
+            merges.iter().map(|inputs| (inputs.to_vec(), shards & &shards_of(inputs, &self.dropped)));
+        let members = Vec::from_iter(with_shards.filter(|(_, shards)| !shards.is_empty()));
+        let count = members.len();
+        let set = Lineage::of(&self.new_name(self.engine.new_segment_id())).root.to_owned();
+        let member = |index| Some(SetMember { set: set.clone(), index, count });
+        let uploads = members.into_iter().enumerate();
+        uploads.map(|(index, (inputs, shards))| Upload { inputs, shards, member: member(index) }).collect()
     }
 
-    /// Returns true if the input is a single segment that contains only `shards`, so it can be uploaded
-    /// without a rewrite.
-    fn is_whole(&self, shards: &BTreeSet<Shard>) -> bool {
-        let is_in = |shard| shards.contains(shard);
-        matches!(&self.inputs[..], [one] if one.meta.info.shards.iter().all(is_in))
+    fn new_name(&self, number: u64) -> String {
+        format!("{}/{}-{}", self.folder, self.engine.replica, object_name(self.engine.boot, number))
     }
 
-    /// Uploads the rows of `shards` as one object shared between replicas. Returns the tiered segment, or
-    /// `None` if all the rows have expired.
-    fn upload(&self, shards: &BTreeSet<Shard>) -> Result<Option<Arc<OpenSegment>>, StoreError> {
+    /// Uploads one object, which is shared between replicas. Returns the tiered segment, or `None` if all the rows have
+    /// expired.
+    fn upload(&self, upload: &Upload) -> Result<Option<Arc<OpenSegment>>, StoreError> {
+        let Upload { inputs, shards, member } = upload;
         let engine = &self.engine;
-        let source = if self.is_whole(shards) {
-            self.inputs[0].clone()
+        let source = if is_whole(inputs, shards) {
+            inputs[0].clone()
         } else {
-            let level = self.inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
+            let level = inputs.iter().map(|segment| segment.meta.level).max().unwrap_or_default();
             let selection = ShardSelection { shards: Some(shards), dropped: &self.dropped };
             let target = Target::new(engine.new_segment_id(), level, selection);
-            let bytes = self.shard_bytes();
+            let bytes = shard_bytes(inputs);
             let _space = engine.reserved_space.take(shards.iter().filter_map(|shard| bytes.get(shard)).sum());
             let _directory = engine.use_directory()?;
-            let Some(cut) = merge::write(engine, &target, &self.inputs, &self.floors)? else {
+            let Some(cut) = merge::write(engine, &target, inputs, &self.floors)? else {
                 return Ok(None);
             };
             // The temporary file is deleted after the upload.
@@ -343,7 +401,7 @@ impl TieringPass {
             cut
         };
         let number = engine.new_segment_id();
-        let name = format!("{}/{}-{}", self.folder, engine.replica, object_name(engine.boot, number));
+        let name = member.as_ref().map_or_else(|| self.new_name(number), |member| member.name(number));
         let object = Object { name, bytes: source.meta.info.bytes };
         let written = write(&source, &*self.objects, &object);
         if let Some(TieredSegment { object, .. }) = &source.meta.tiered {
@@ -381,6 +439,19 @@ impl TieringPass {
     }
 }
 
+fn shard_bytes(segments: &[Arc<OpenSegment>]) -> BTreeMap<Shard, u64> {
+    let mut bytes: BTreeMap<Shard, u64> = BTreeMap::new();
+    for (shard, of) in segments.iter().flat_map(|segment| segment.shard_bytes()) {
+        *bytes.entry(shard).or_default() += of;
+    }
+    bytes
+}
+
+/// Returns true if `inputs` is a single segment that contains only `shards`, so it can be uploaded without a rewrite.
+fn is_whole(inputs: &[Arc<OpenSegment>], shards: &BTreeSet<Shard>) -> bool {
+    matches!(inputs, [one] if one.meta.info.shards.iter().all(|shard| shards.contains(shard)))
+}
+
 fn log_difference(object: &Object, what: &'static str) {
     tracing::info!(
         object = object.name,
@@ -393,6 +464,6 @@ fn parts_of(id: &AppliedId) -> impl Iterator<Item = PartId> {
     id.shards.iter().map(|shard| (id.request, id.digest, *shard))
 }
 
-fn skip_object(object: &Object, error: &SegmentError) -> Result<Option<Arc<OpenSegment>>, Failure> {
-    skip_unreadable(object, error).map(|()| None).map_err(Failure::Object)
+fn skip_object(object: &Object, error: &SegmentError) -> Result<Vec<Arc<OpenSegment>>, Failure> {
+    skip_unreadable(object, error).map(|()| Vec::new()).map_err(Failure::Object)
 }
