@@ -76,6 +76,7 @@ pub use manifest::cursor::Cursor;
 pub use manifest::dropped_shards::DroppedBefore;
 pub use manifest::floors::Floors;
 pub use manifest::log_gaps::{InstallOrigin, Source, TailInstall, UploadId};
+pub use memtable::is_backfill;
 pub use options::{StoreOptions, Tiering};
 pub use replication::drop_shards::ShardDrop;
 pub use replication::upload::SegmentUpload;

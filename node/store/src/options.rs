@@ -29,9 +29,6 @@ pub struct StoreOptions {
     /// together exceed 1.5 times this size, and rejected at twice this size. Memtables with few points are
     /// flushed and delayed at a lower size, which `memtable::flush_threshold` derives from this one.
     pub memtable_bytes_max: u64,
-    /// Number of event-time windows above which the active memtable is flushed; each window becomes a file.
-    /// Appends are rejected when all memtables together exceed twice this number.
-    pub memtable_windows_max: usize,
     /// The active memtable is flushed when it holds more request parts (one per request and shard) of logs and spans
     /// than this. Queries check every such part, so this bounds their cost when requests are small.
     pub memtable_parts_max: usize,
@@ -54,7 +51,8 @@ pub struct StoreOptions {
     /// Maximum size in bytes of a segment produced by compaction. Also determines the size classes of log and trace
     /// segments (`docs/design/storage.md`).
     pub compact_bytes_max: u64,
-    /// Memory in bytes that concurrent merges share, including those of tiering, exports and installs.
+    /// Memory in bytes that concurrent merges share, including those of tiering, exports and installs. It limits the
+    /// series and streams of a merged segment.
     pub merge_memory_bytes_max: u64,
     /// Time without new rows after which a time window is idle, and is fully compacted and compressed.
     pub full_compaction_after: Duration,
@@ -110,7 +108,6 @@ impl Default for StoreOptions {
             wal_retention_bytes: 256 << 20,
             wal_retention_files: 256,
             memtable_bytes_max: 64 << 20,
-            memtable_windows_max: 1024,
             memtable_parts_max: 1 << 16,
             memtable_age_max: Duration::from_secs(300),
             min_free_bytes: 256 << 20,

@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Cancelled requests are purged whenever the queue length is a multiple of this.
 const ABANDONED_EVERY: usize = 64;
 
-/// The batch queues, one for each signal, replica set and priority. Cheap to clone.
+/// The batch queues, one for each [`QueueKey`]. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct BatchQueues(Arc<Inner>);
 
@@ -43,8 +43,15 @@ struct Inner {
     lingering: Mutex<BTreeMap<Signal, Linger<Shares>>>,
 }
 
-/// The last field is true for writes of a low priority, as of a noisy tenant. Storage nodes delay their batches first.
-type QueueKey = (Signal, Vec<ReplicaId>, bool);
+/// Storage nodes delay or refuse some writes first, which must not hold up the others in their batch or queue.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueKey {
+    signal: Signal,
+    replicas: Vec<ReplicaId>,
+    /// True for the writes of a noisy tenant, for example.
+    has_low_priority: bool,
+    is_backfill: bool,
+}
 
 #[derive(Default)]
 struct BatchQueue {
@@ -113,8 +120,13 @@ impl BatchQueues {
         let rows: usize = set_writes.values().map(ReplicaSetWrite::rows).sum();
         let mut shares = Shares::with_capacity(set_writes.len());
         let mut outcomes = FuturesUnordered::new();
-        for (set, set_write) in set_writes {
-            let key = (signal, set, Priority::current() != Priority::Normal);
+        let has_low_priority = Priority::current() != Priority::Normal;
+        let now_unix_nano = self.0.env.clock.now_unix_nanos();
+        for (replicas, set_write) in set_writes {
+            let earliest =
+                set_write.parts.iter().filter_map(|part| part.rows.event_times_unix_nano().min()).min();
+            let is_backfill = earliest.is_some_and(|time| oteld_store::is_backfill(time, now_unix_nano));
+            let key = QueueKey { signal, replicas, has_low_priority, is_backfill };
             let (done, outcome) = oneshot::channel();
             outcomes.push(self.outcome(key.clone(), set_write.parts.len(), outcome, deadline));
             shares.push((key, QueuedWrite { set_write, done, deadline }));
@@ -200,7 +212,7 @@ impl BatchQueues {
     async fn run(self, key: QueueKey) {
         let mut slot = InFlightSlot { queues: &self, key: &key, holds_small: false, is_released: false };
         while let Some(waiting) = slot.next_batch() {
-            let mut write = QuorumWrite::new(&self.0.replicas, key.0, waiting).await;
+            let mut write = QuorumWrite::new(&self.0.replicas, key.signal, waiting).await;
             write.run(&|problem| self.report(&key, problem)).await;
         }
     }

@@ -165,28 +165,10 @@ impl Engine {
         }
     }
 
-    /// Returns true if the active memtable exceeds its limit on bytes, time windows or request parts.
+    /// Returns true if the active memtable exceeds its limit on bytes or request parts.
     pub(crate) fn is_memtable_full(&self, state: &State) -> bool {
         state.memtable.bytes() > state.flush_threshold(self.options.memtable_bytes_max)
-            || state.memtable.window_count() > self.options.memtable_windows_max
             || state.memtable.part_count() > self.options.memtable_parts_max
-    }
-
-    /// Returns the reason appends must be rejected until a flush completes, or `None` if there is no write
-    /// stall.
-    pub(crate) fn write_stall(&self, state: &State) -> Option<String> {
-        let bytes_max = self.options.memtable_bytes_max.saturating_mul(2);
-        let windows_max = self.options.memtable_windows_max * 2;
-        if state.memtable_bytes() > bytes_max {
-            return Some(format!(
-                "unflushed data exceeds {bytes_max} bytes: writes arrive faster than they are flushed; retry later, or raise \
-                 `storage.memtable_bytes_max` and `node.memory_bytes_max`, which caps it"
-            ));
-        }
-        let windows = state.memtable_windows();
-        (windows > windows_max).then(|| {
-            format!("unflushed data spans {windows} windows of event time; the limit is {windows_max}")
-        })
     }
 
     /// Waits until the running flush has ended, even if another one follows at once.

@@ -10,6 +10,7 @@ use oteld_columnar::model::{AppliedBodies, RequestId, Signal, Window};
 use oteld_types::tombstone::{Tombstone, Tombstones};
 use tokio::sync::{oneshot, watch};
 
+use super::backpressure::Backpressure;
 use crate::engine::Engine;
 use crate::engine::queue::{Command, QueuedAppend, Reservation, queue_units_max};
 use crate::engine::request_ids::{AbsentRequests, Check, Origin, RequestKey};
@@ -20,8 +21,12 @@ use crate::memtable::MemPart;
 use crate::segment::SegmentError;
 use crate::segment::open::OpenSegment;
 
-/// Maximum delay of an append before a write stall. Fronts wait longer than this for a reply.
-const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// An append updates the heads once the new series lists of the memtable reach this fraction of its size, or this many bytes
+/// if that is more.
+const UNMEASURED_LISTS_DIVISOR: u64 = 256;
+const UNMEASURED_LIST_BYTES_MIN: u64 = 64 << 10;
+/// How long it waits for that. A query can hold a head for much longer.
+const MEASUREMENT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The outcome of appending one request part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +78,7 @@ impl Engine {
 
         // Pulled parts are not throttled, because read barriers wait for them.
         if origin == Origin::Client {
-            self.throttle().await;
+            self.throttle(batch).await;
         }
 
         // A part stays open if its id is reserved by another append, or must be looked up in segments.
@@ -103,19 +108,32 @@ impl Engine {
                 open.extend(round.unread.iter().map(|(place, _)| *place));
             }
         }
+        if batch.signal() == Signal::Metrics {
+            self.measure_heads().await;
+        }
         Ok(answers.into_iter().map(|answer| answer.expect("every part has an outcome")).collect())
     }
 
     /// Delays an append while a flush is running and a write stall is near. Without this, a fast sender would fill the
     /// memtable at full speed and then wait for the rest of the flush at once, which can exceed its timeout.
-    async fn throttle(&self) {
-        let delay = {
-            let state = self.state.lock();
-            write_delay(state.memtable_bytes(), state.flush_threshold(self.options.memtable_bytes_max))
-        };
+    async fn throttle(&self, batch: &Batch) {
+        let delay = Backpressure::of(self, &self.state.lock(), batch, Origin::Client).delay();
         if !delay.is_zero() {
             self.state.lock().counters.throttled_appends += 1;
             let _ = tokio::time::timeout(delay, self.until_flush_ends()).await;
+        }
+    }
+
+    /// Adds new series to the heads, if there are many. Only that reveals their size, which for long unique labels is dozens
+    /// of times the estimate. The background task would be too late, and pauses during a flush.
+    async fn measure_heads(&self) {
+        let bytes_min =
+            UNMEASURED_LIST_BYTES_MIN.max(self.options.memtable_bytes_max / UNMEASURED_LISTS_DIVISOR);
+        let buckets = self.state.lock().memtable.take_unmeasured(bytes_min);
+        if !buckets.is_empty() {
+            let update =
+                move || buckets.iter().for_each(|pinned| drop(pinned.bucket.head(pinned.len, false)));
+            let _ = tokio::time::timeout(MEASUREMENT_WAIT_MAX, self.env.tasks.blocking(update)).await;
         }
     }
 
@@ -146,7 +164,7 @@ impl Engine {
         if let Some(id) = settled_deletion_after(revision, batch, &state) {
             return Err(AppendError::PrecedesDeletion(id));
         }
-        let behind = self.write_stall(&state);
+        let behind = Backpressure::of(self, &state, batch, origin).stall();
         for &place in open {
             let part = MemPart { batch: batch.clone(), index: parts[place] };
             let header = part.header();
@@ -287,15 +305,6 @@ fn may_have_other_deleted_rows(batch: &Batch, accepted: &[usize], tombstones: &T
     others.flat_map(|part| requests_covering(batch, part, tombstones)).any(|of| of.lift.is_none())
 }
 
-/// Returns the delay of an append, given the bytes in all memtables and the size of a full one.
-///
-/// The delay starts at 1.5 memtables and reaches [`WRITE_DELAY_MAX`] at 2, the earliest write stall. It grows with the
-/// cube of the excess, so that a flush that is only slightly behind costs little throughput.
-fn write_delay(unflushed_bytes: u64, memtable_bytes_max: u64) -> Duration {
-    let memtables = unflushed_bytes as f64 / memtable_bytes_max.max(1) as f64;
-    WRITE_DELAY_MAX.mul_f64((2.0 * (memtables - 1.5)).clamp(0.0, 1.0).powi(3))
-}
-
 /// Looks up `requests` in one segment and adds the results to `found`, skipping ids that the segment's filter
 /// rules out.
 fn look_up_in_segment(
@@ -316,15 +325,4 @@ fn look_up_in_segment(
         id.shards.iter().for_each(|shard| bodies.insert(id.digest, *shard));
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn write_delay_ramps_up_before_a_stall() {
-        let delays_ms = [0, 150, 155, 175, 200, 900].map(|bytes| write_delay(bytes, 100).as_millis());
-        assert_eq!(delays_ms, [0, 0, 1, 125, 1000, 1000]);
-    }
 }

@@ -2,4 +2,5 @@
 //! readers.
 
 pub(crate) mod append;
+mod backpressure;
 pub(crate) mod group_commit;

@@ -159,34 +159,6 @@ fn in_windows_of_their_own(random: &Random, windows: std::ops::Range<u64>, rows:
 }
 
 #[tokio::test]
-async fn writes_to_many_windows_get_backpressure() {
-    let mut world = World::new(11);
-    world.options.memtable_windows_max = 20;
-    let store = world.open().await;
-    let random = Random::from_seed(12);
-    let mut taken = 0;
-    let mut refused = None;
-    for request in in_windows_of_their_own(&random, 0..200, 1) {
-        let all: Vec<usize> = (0..request.parts.len()).collect();
-        match store.append(&request.batch(), &all).await {
-            Ok(_) => world.hold(&request),
-            Err(error) => {
-                refused = Some(error);
-                break;
-            }
-        }
-        taken += 1;
-    }
-    assert_eq!(taken, 41, "twice the bound, and the one that goes beyond");
-    assert!(matches!(refused, Some(oteld_store::AppendError::Busy { .. })), "{refused:?}");
-    store.flush().await.unwrap();
-    assert_eq!(store.status().segments, 41);
-    let request = world.request();
-    world.append(&store, &request).await;
-    world.check(&store.pin());
-}
-
-#[tokio::test]
 async fn part_count_triggers_a_flush() {
     let mut world = World::new(13);
     world.options.memtable_parts_max = 20;
