@@ -10,6 +10,7 @@ mod uploads;
 mod world;
 
 mod appends;
+mod backfills;
 mod backlogs;
 mod claims;
 mod clustered_traces;
@@ -26,6 +27,7 @@ mod large_values;
 mod leave;
 mod limits;
 mod linked_columns;
+mod merge_memory;
 mod other_builds;
 mod overlaps;
 mod page_copies;
