@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::compaction::Compactor;
-use crate::compaction::flush::Flusher;
+use crate::compaction::flush::{FlushStep, Flusher};
 use crate::engine::Engine;
 use crate::erasure::Eraser;
 use crate::error::{StoreError, panicked};
@@ -66,8 +66,9 @@ pub(crate) async fn run_flushes(
             return;
         }
         // The need for a failed flush can pass, and only a success clears its error.
-        if flusher.is_flush_due() || failures.is_failing() {
-            let outcome = catch_panic("flush memtables", flusher.flush()).await;
+        let step = if failures.is_failing() { Some(FlushStep::FlushAll) } else { flusher.next_step() };
+        if let Some(step) = step {
+            let outcome = catch_panic("flush memtables", flusher.run(step)).await;
             compactor.wake();
             if back_off_on_error(&engine, "flush", outcome, &mut failures, &mut stop).await {
                 return;

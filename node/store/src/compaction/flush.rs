@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use oteld_columnar::model::Signal;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::level_zero::{FlushError, write_segments};
@@ -24,8 +25,19 @@ use crate::wal::file;
 /// memtable is flushed.
 const UNFLUSHED_WAL_FILES_MAX: u64 = 32;
 
-/// A memtable whose points are read often may get this many times older. Rules read at least the last 12.5 minutes.
+/// A memtable whose points are read often may get this many times older.
 const POPULAR_AGE_FACTOR: u128 = 12;
+/// Such a memtable then stays frozen for this many times the usual age, because rules read at least the last 12.5 minutes.
+const POPULAR_HOLD_FACTOR: u32 = 3;
+
+/// What the flusher does next.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FlushStep {
+    /// Freezes the active memtable, and leaves it in memory for its readers.
+    Hold,
+    FlushFrozen,
+    FlushAll,
+}
 
 fn has_many_wal_files(state: &State) -> bool {
     state.wal_end.seq.saturating_sub(state.wal_floor) > UNFLUSHED_WAL_FILES_MAX
@@ -37,6 +49,8 @@ pub(crate) struct Flusher {
     engine: Arc<Engine>,
     turns: Turns,
     backlog: BacklogGauge,
+    /// The end of a [`FlushStep::Hold`].
+    held_until: Mutex<Option<Instant>>,
 }
 
 /// The exclusive right to flush. Its blocking tasks share it, so that the next flush waits for them even if their caller
@@ -55,31 +69,60 @@ impl Drop for FlushTurn {
 
 impl Flusher {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
-        Flusher { engine, turns: Turns::default(), backlog: BacklogGauge::default() }
+        Flusher {
+            engine,
+            turns: Turns::default(),
+            backlog: BacklogGauge::default(),
+            held_until: Mutex::default(),
+        }
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
         self.backlog.get()
     }
 
-    /// Returns true if a flush is needed: the memtable is full, old or frequently read, an earlier flush
-    /// failed, or flushing would free disk space that appends need.
-    pub(crate) fn is_flush_due(&self) -> bool {
-        let engine = &self.engine;
-        let now = engine.env.clock.now_unix_nanos();
-        let state = engine.state.lock();
+    /// Returns a step if the memtable is full, old or frequently read, an earlier flush is unfinished, or flushing would free
+    /// disk space that appends need.
+    pub(crate) fn next_step(&self) -> Option<FlushStep> {
+        let Engine { env, options, .. } = &*self.engine;
+        let now = env.clock.now_unix_nanos();
+        let is_held = self.held_until.lock().is_some_and(|until| Instant::now() < until);
+        let state = self.engine.state.lock();
+        let memtable = &state.memtable;
+
         // A few records are fast enough to query without a flush.
-        let has_few_records = state.memtable.record_bytes() < engine.options.memtable_bytes_max / 16;
-        let factor =
-            if has_few_records && state.memtable.has_popular_points() { POPULAR_AGE_FACTOR } else { 1 };
-        let age_max = factor * engine.options.memtable_age_max.as_nanos();
-        let is_old = state
-            .memtable
-            .since_unix_nano()
-            .is_some_and(|since| u128::from(now.saturating_sub(since)) >= age_max);
+        let has_few_records = memtable.record_bytes() < options.memtable_bytes_max / 16
+            && memtable.part_count() <= options.memtable_parts_max;
         let makes_room = state.is_exhausted() && state.log.file_count() > 1 || has_many_wal_files(&state);
-        let is_read_often = !has_few_records && state.memtable.is_read_often();
-        is_old || makes_room || is_read_often || !state.frozen.is_empty() || engine.is_memtable_full(&state)
+        if makes_room || !has_few_records && memtable.is_read_often() {
+            return Some(FlushStep::FlushAll);
+        }
+
+        let is_popular = has_few_records && memtable.has_popular_points();
+        let is_older_than = |factor: u128| {
+            let age_nanos = memtable.since_unix_nano().map(|since| u128::from(now.saturating_sub(since)));
+            age_nanos.is_some_and(|age_nanos| age_nanos >= factor * options.memtable_age_max.as_nanos())
+        };
+        let is_due = is_older_than(if is_popular { POPULAR_AGE_FACTOR } else { 1 })
+            || self.engine.is_memtable_full(&state);
+        if !is_due {
+            let may_wait = state.frozen.is_empty() || is_held && !self.engine.are_memtables_crowded(&state);
+            return (!may_wait).then_some(FlushStep::FlushFrozen);
+        }
+        // If a memtable fills quickly, the next one needs its memory.
+        let may_hold = is_popular && is_older_than(1) && state.frozen.is_empty();
+        Some(if may_hold { FlushStep::Hold } else { FlushStep::FlushAll })
+    }
+
+    pub(crate) async fn run(&self, step: FlushStep) -> Result<(), StoreError> {
+        if let FlushStep::Hold = step {
+            let _turn = self.take_turn().await?;
+            self.engine.freeze().await?;
+            let hold = POPULAR_HOLD_FACTOR * self.engine.options.memtable_age_max;
+            *self.held_until.lock() = Some(Instant::now() + hold);
+            return Ok(());
+        }
+        self.flush_in_turn(matches!(step, FlushStep::FlushAll)).await.map(drop)
     }
 
     /// Brings the heads of the active memtable up to date, so that a query has little to catch up with. The flush would
@@ -101,9 +144,14 @@ impl Flusher {
     /// Same as [`Flusher::flush`], and keeps other flushes waiting until the result is dropped. Until then, no memtable has
     /// uncommitted segments.
     pub(crate) async fn flush_and_pause(&self) -> Result<Arc<FlushTurn>, StoreError> {
+        self.flush_in_turn(true).await
+    }
+
+    async fn flush_in_turn(&self, includes_active: bool) -> Result<Arc<FlushTurn>, StoreError> {
         let turn = self.take_turn().await?;
+        self.held_until.lock().take();
         self.measure_backlog();
-        turn.flush().await?;
+        turn.flush(includes_active).await?;
         self.backlog.clear();
         turn.drop_wal_files().await?;
         Ok(turn)
@@ -143,7 +191,7 @@ impl Flusher {
 }
 
 impl FlushTurn {
-    async fn flush(self: &Arc<Self>) -> Result<(), StoreError> {
+    async fn flush(self: &Arc<Self>, includes_active: bool) -> Result<(), StoreError> {
         let engine = &self.engine;
         if engine.state.lock().is_exhausted() {
             self.release_retained_wal().await?;
@@ -154,7 +202,7 @@ impl FlushTurn {
             let state = engine.state.lock();
             (!state.memtable.is_empty() || has_many_wal_files(&state)).then(|| state.memtable.batch_bytes())
         };
-        if let Some(bytes) = bytes {
+        if let Some(bytes) = bytes.filter(|_| includes_active) {
             self.check_space(bytes).await?;
             engine.freeze().await?;
         }

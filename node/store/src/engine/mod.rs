@@ -171,6 +171,11 @@ impl Engine {
             || state.memtable.part_count() > self.options.memtable_parts_max
     }
 
+    /// Returns true if the frozen memtables leave the active one too little memory to wait for their flush.
+    pub(crate) fn are_memtables_crowded(&self, state: &State) -> bool {
+        state.memtable_bytes() > state.flush_threshold(self.options.memtable_bytes_max).saturating_mul(3) / 2
+    }
+
     /// Waits until the running flush has ended, even if another one follows at once.
     pub(crate) async fn until_flush_ends(&self) {
         let mut changes = self.is_flushing.subscribe();

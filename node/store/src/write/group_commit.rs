@@ -258,7 +258,7 @@ fn publish(engine: &Arc<Engine>, wal: &Option<WalWriter>, mut group: Group, star
     state.wal_end = wal.end();
     state.counters.wal_groups += 1;
     let position = state.position;
-    let is_large = engine.is_memtable_full(&state);
+    let is_large = engine.is_memtable_full(&state) || engine.are_memtables_crowded(&state);
     drop(state);
 
     // Notify last, so that a reader that learns of the write also finds its rows (PROTOCOL, A4).

@@ -217,8 +217,8 @@ async fn a_frequently_read_memtable_is_flushed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frequently_read_points_stay_in_memory_for_an_hour() {
-    for (checks, expected) in [(1, [0, 1, 1]), (200, [0, 0, 1])] {
+async fn frequently_read_points_stay_in_memory_while_rules_need_them() {
+    for (checks, expected) in [(1, [0, 1, 1, 1]), (200, [0, 0, 0, 1])] {
         let mut world = World::new(16);
         world.options.background = true;
         let env = world.env();
@@ -227,9 +227,9 @@ async fn frequently_read_points_stay_in_memory_for_an_hour() {
         world.append(&store, &request).await;
         (0..checks).for_each(|_| world.check(&store.pin()));
         let mut flushes = Vec::new();
-        for minutes in [4, 58, 61] {
+        for (minutes, sleep_minutes) in [(4, 1), (58, 1), (61, 14), (61, 2)] {
             env.clock.set_offset_nanos(minutes * 60_000_000_000);
-            tokio::time::sleep(Duration::from_secs(60)).await;
+            tokio::time::sleep(Duration::from_mins(sleep_minutes)).await;
             flushes.push(store.status().flushes);
         }
         assert_eq!(flushes, expected);
