@@ -87,6 +87,7 @@ enum Turn {
     Start {
         id: EntryId,
         claim_bytes: u64,
+        wanted_bytes: u64,
     },
     /// The next query waits for running ones to end. Its owner has this many of them.
     Blocked {
@@ -105,12 +106,23 @@ pub(super) struct Ledger {
     waiters: usize,
     /// The value of [`Turn::Blocked`], if that is the state of the queue.
     blocked_running: Option<u64>,
+    /// The running entry that started with a smaller claim than it wanted, and the bytes that it wanted.
+    short_claim: Option<(EntryId, u64)>,
 }
 
 impl Ledger {
     pub(super) fn new(bytes_max: u64) -> Self {
         let (usage, entries, owners) = Default::default();
-        Ledger { bytes_max, usage, entries, owners, clock: 0, waiters: 0, blocked_running: None }
+        Ledger {
+            bytes_max,
+            usage,
+            entries,
+            owners,
+            clock: 0,
+            waiters: 0,
+            blocked_running: None,
+            short_claim: None,
+        }
     }
 
     /// Returns the booked bytes of the pool and the reserve.
@@ -165,9 +177,7 @@ impl Ledger {
         // A new query that passed the waiting ones could starve them.
         let is_next = state.waiting.is_empty()
             && self.blocked_running.is_none_or(|running| state.usage.running < running);
-        (entry.is_in_pool || !entry.is_running || is_next)
-            && growth <= self.bytes_max - self.usage.pool_bytes
-            && growth <= entry.owner.bytes_max - state.usage.pool_bytes
+        (entry.is_in_pool || !entry.is_running || is_next) && growth <= self.free_bytes(&entry.owner)
     }
 
     /// Queues the next attempt of the query of the running entry `denied`. Returns its entry, and the channel that gets its
@@ -220,13 +230,36 @@ impl Ledger {
 
     /// Starts waiting queries for as long as they fit.
     fn dispatch(&mut self) {
+        self.complete_claim();
         self.blocked_running = loop {
             match self.next_turn() {
-                Turn::Start { id, claim_bytes } => self.start(id, claim_bytes),
+                Turn::Start { id, claim_bytes, wanted_bytes } => {
+                    self.start(id, claim_bytes);
+                    if claim_bytes < wanted_bytes {
+                        self.short_claim = Some((id, wanted_bytes));
+                    }
+                }
                 Turn::Blocked { running } => break Some(running),
                 Turn::Nobody => break None,
             }
         };
+    }
+
+    /// Adds free memory to a short claim. Its query usually started while the previous one was sending its response, and
+    /// would be denied again if the next one got that memory.
+    fn complete_claim(&mut self) {
+        let Some((id, wanted_bytes)) = self.short_claim.take() else { return };
+        let Some(entry) = self.entries.get(&id).filter(|entry| entry.is_running) else { return };
+        let claim_bytes = wanted_bytes.min(entry.bytes + self.free_bytes(&entry.owner));
+        self.update(id, |entry| {
+            (entry.claim_bytes, entry.bytes) = (claim_bytes, entry.bytes.max(claim_bytes))
+        });
+        self.short_claim = (claim_bytes < wanted_bytes).then_some((id, wanted_bytes));
+    }
+
+    /// Returns how much more of the pool an owner can get.
+    fn free_bytes(&self, owner: &Owner) -> u64 {
+        (owner.bytes_max - self.owners[owner].usage.pool_bytes).min(self.bytes_max - self.usage.pool_bytes)
     }
 
     /// The owner with the fewest running queries is next, and then the one whose last turn is longest ago.
@@ -238,13 +271,13 @@ impl Ledger {
         owners.sort_by_key(|(_, state)| (state.usage.running, state.last_turn));
         for (owner, state) in owners {
             let own_free = owner.bytes_max - state.usage.pool_bytes;
-            let free = own_free.min(self.bytes_max - self.usage.pool_bytes);
+            let free = self.free_bytes(owner);
             for Waiter { id, needed_bytes, .. } in state.waiting.values() {
                 // Doubling bounds the repeated work.
                 let wanted = state.estimate_bytes.max(needed_bytes.saturating_mul(2)).min(owner.bytes_max);
                 // If nothing is running, more memory may never become free.
                 if wanted <= free || (self.usage.running == 0 && *needed_bytes <= free) {
-                    return Turn::Start { id: *id, claim_bytes: wanted.min(free) };
+                    return Turn::Start { id: *id, claim_bytes: wanted.min(free), wanted_bytes: wanted };
                 }
                 if wanted > own_free && state.usage.running > 0 {
                     // It waits for its own queries, which must not hold up other owners.

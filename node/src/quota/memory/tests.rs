@@ -89,6 +89,28 @@ async fn heavy_queries_all_succeed_with_little_repeated_work() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn responses_that_are_being_sent_cause_no_repeated_work() {
+    let node = Node::new();
+    let share = node.tenant("flood");
+    let work = &node.work;
+    let attempt = |account: Arc<Account>| async move {
+        let budget = ScanBudget::with_memory(0, 0, account);
+        for _ in 0..40 {
+            budget.reserve(MIB as usize)?;
+            work.set(work.get() + 1);
+            sleep(STEP).await;
+        }
+        Ok::<_, ScanError>(budget)
+    };
+    let query = async |_| {
+        let _response = share.run(Instant::now() + TIMEOUT, attempt).await.unwrap().unwrap();
+        sleep(STEP / 2).await;
+    };
+    join_all((0..100).map(query)).await;
+    assert!(work.get() < 100 * 40 * 5 / 4, "{}", work.get());
+}
+
+#[tokio::test(start_paused = true)]
 async fn queued_queries_run_concurrently_if_they_fit() {
     let node = Node::new();
     let started = Instant::now();
