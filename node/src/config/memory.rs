@@ -108,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn all_limits_together_leave_a_margin_in_a_small_container() {
-        // The caches of a fixed size: regular expressions, series blocks and trace ids.
+    fn limits_other_than_merges_leave_a_margin_in_a_small_container() {
+        // At most, the caches of regular expressions, series blocks and trace ids.
         const FIXED_BYTES: u64 = (4 + 16 + 16) * MIB;
         const SCAN_BYTES: u64 = 6 * MIB;
         for machine_mib in [512, 1024] {
