@@ -41,6 +41,7 @@ use crate::engine::state::FrozenMemtable;
 use crate::error::{AppendError, StoreError, lost_text, write_error};
 use crate::manifest::Manifest;
 use crate::manifest::log::ManifestLog;
+use crate::memtable::SPREAD_WINDOWS;
 use crate::options::StoreOptions;
 use crate::scan::Pin;
 use crate::segment::open::{OpenSegment, SegmentContext, record_loss};
@@ -173,7 +174,10 @@ impl Engine {
 
     /// Returns true if the frozen memtables leave the active one too little memory to wait for their flush.
     pub(crate) fn are_memtables_crowded(&self, state: &State) -> bool {
-        state.memtable_bytes() > state.flush_threshold(self.options.memtable_bytes_max).saturating_mul(3) / 2
+        let flush_bytes = state.flush_threshold(self.options.memtable_bytes_max);
+        // Spread backfills are refused as soon as the memtables together exceed one.
+        let spare_bytes = if state.memtable_windows() > SPREAD_WINDOWS { 0 } else { flush_bytes / 2 };
+        state.memtable_bytes() > flush_bytes.saturating_add(spare_bytes)
     }
 
     /// Waits until the running flush has ended, even if another one follows at once.

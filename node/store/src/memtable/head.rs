@@ -1,7 +1,8 @@
 //! The head: the points of a memtable bucket, grouped by series and indexed by label.
 //!
 //! The batches remain the source of truth. The head is derived from them in the background, and catches up when a query
-//! or the flush needs it, so appends do not wait for it. Nothing is removed: a snapshot is a number of request parts.
+//! or the flush needs it, so only appends with many new series wait for it. Nothing is removed: a snapshot is a number of
+//! request parts.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
