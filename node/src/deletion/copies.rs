@@ -57,9 +57,17 @@ impl Deletions {
         commands.extend(add_companions(companions, created_unix_nano, created_unix_nano));
         let command = Command::Each { commands };
         check_room(&state, &command)?;
-        let late =
-            Some(LateSearch { created_unix_nano, earlier: searched }).filter(|of| !of.earlier.is_empty());
-        Ok((command, late.map(|late| self.late_searches.add(late, &self.gatherer.meta.state()))))
+        if searched.is_empty() {
+            return Ok((command, None));
+        }
+        let latest = self.gatherer.latest_state().await?;
+        let late = LateSearch { created_unix_nano, earlier: searched };
+        let late = self.late_searches.add(late, &latest).await.map_err(|error| {
+            AdminError::NoResponse(format!(
+                "nothing was deleted, because this front cannot write to its data directory: {error}"
+            ))
+        })?;
+        Ok((command, Some(late)))
     }
 
     /// Runs the search after a commit. It is finished unless a front of the earlier `report` can still write copies.
@@ -71,7 +79,7 @@ impl Deletions {
     ) -> Result<(), AdminError> {
         self.erase_late_copies(tombstone, &search.earlier).await?;
         if fronts_behind(report, tombstone.id).next().is_none() {
-            self.late_searches.finish(search);
+            self.late_searches.finish(search).await;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use oteld_query::{Limits, QueryError, QueryErrorKind};
 use oteld_rules::{ANOMALY_METRIC, Group, Language, Rule};
 use oteld_types::tombstone::{Deletion, intersection};
 use oteld_types::{Signal, Window};
+use serde::{Deserialize, Serialize};
 
 use super::scan;
 use crate::read::leaf_client::ReadState;
@@ -136,9 +137,10 @@ fn rewrites_labels(rule: &Rule) -> bool {
 }
 
 /// What a search has read before the commit.
-#[derive(Default)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Searched(BTreeMap<(Holder, String), SearchedPlace>);
 
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct SearchedPlace {
     time_unix_nano: Range<u64>,
     /// The hashes of the texts that the deletion leaves.
@@ -148,6 +150,12 @@ struct SearchedPlace {
 impl Searched {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(super) fn example() -> Self {
+        let place = SearchedPlace { time_unix_nano: 5..u64::MAX, spared: [hash_text("ada")].into() };
+        Searched([((Holder::Rules, "default".to_owned()), place)].into())
     }
 }
 

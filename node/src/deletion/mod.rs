@@ -93,7 +93,7 @@ impl Deletions {
         self.run_late_search(&report, tombstone, &late_search).await.map_err(|error| {
             AdminError::NoResponse(format!(
                 "deletion {id} is committed and cannot be undone, but the search for text that was first copied during this \
-                 command failed; keep this front running until `otelctl delete status` shows it as erased: {error}"
+                 command failed; this front repeats it until `otelctl delete status` shows the deletion as erased: {error}"
             ))
         })?;
         Ok(id)

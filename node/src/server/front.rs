@@ -159,7 +159,7 @@ impl Front {
             head_sampler,
             sampling: Arc::default(),
             size_limit_failures: Arc::default(),
-            late_searches: LateSearches::default(),
+            late_searches: LateSearches::new(env, &config.node.data_dir),
             audit: audit.clone(),
             view: view.clone(),
         })

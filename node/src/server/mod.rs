@@ -143,6 +143,7 @@ impl Node {
             .transpose()?;
         if let Some(front) = &front {
             front.restore.clean_up().await;
+            front.late_searches.load().await;
         }
         let metrics =
             NodeMetrics::new(&env, &config, store.clone(), parts.clone(), front.clone(), security.clone());
