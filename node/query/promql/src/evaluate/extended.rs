@@ -56,7 +56,6 @@ impl<'a> ExtendedRange<'a> {
             RangeFunction::Resets => count(later.filter(|at| window.is_decrease(*at)).count()),
             _ if window.is_mixed() => findings.reject(Finding::MixedTypes),
             RangeFunction::Last => self.end_value(findings),
-            _ if self.is_empty() => None,
             RangeFunction::Rate => self.change(true, seconds, findings),
             _ => self.change(function == RangeFunction::Increase, 1.0, findings),
         }
@@ -75,16 +74,22 @@ impl<'a> ExtendedRange<'a> {
         Some(Sample::Histogram(Arc::new(self.histogram_at(end, is_counter, findings)?)))
     }
 
-    /// Returns the difference between the boundaries, divided by `divisor`.
+    /// Returns the difference between the boundaries, divided by `divisor`; `None` if the range is empty.
     fn change(&self, is_counter: bool, divisor: f64, findings: &mut Findings) -> Option<Sample> {
         let window = self.window;
+        let first_share = if is_counter { self.share_of_first_value() } else { None };
+        if self.is_empty() && first_share.is_none() {
+            return None;
+        }
         let [start, end] = self.boundaries();
         // An interpolated start is already past any reset between its two samples.
         let resets = (start.sample + 1..=self.last).filter(|at| is_counter && window.is_reset(*at));
         if window.histogram(0).is_none() {
             let lost: f64 = resets.map(|at| window.values[at - 1]).sum();
             let difference = self.float_at(end, is_counter) - self.float_at(start, is_counter);
-            return Some(Sample::Float((difference + lost) / divisor));
+            let total = difference + lost;
+            let total = first_share.map_or(total, |share| total + share * window.values[0]);
+            return Some(Sample::Float(total / divisor));
         }
         self.check_layouts(findings)?;
         let left = self.histogram_at(start, is_counter, findings)?;
@@ -94,8 +99,26 @@ impl<'a> ExtendedRange<'a> {
         for at in resets {
             findings.add_to(&mut change, window.histogram(at - 1)?, 1.0)?;
         }
+        if let Some(share) = first_share {
+            findings.add_to(&mut change, window.histogram(0)?, share)?;
+        }
         change.divide(divisor);
         Some(Sample::Histogram(Arc::new(NativeHistogram { is_gauge: true, ..change })))
+    }
+
+    /// Returns the share of a new counter's first value that is an increase in the range, as if the counter had a sample of
+    /// zero at its start time; `None` if there is none. Deltas have such a sample already.
+    fn share_of_first_value(&self) -> Option<f64> {
+        let first_ms = self.window.times[0];
+        if self.window.delta || first_ms <= self.start_ms {
+            return None;
+        }
+        let birth_ms = self.window.start_time_before(0)?;
+        if !self.interpolates {
+            return Some(1.0);
+        }
+        let inside_ms = first_ms.min(self.end_ms) - birth_ms.max(self.start_ms);
+        (inside_ms > 0).then(|| inside_ms as f64 / (first_ms - birth_ms) as f64)
     }
 
     fn check_layouts(&self, findings: &mut Findings) -> Option<()> {

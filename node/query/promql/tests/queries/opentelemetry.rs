@@ -303,6 +303,29 @@ fn staleness_of_a_histogram_ends_its_buckets() {
 }
 
 #[test]
+fn extended_ranges_count_the_first_value_of_a_new_counter() {
+    let point = |(seconds, value): (f64, i64)| Point {
+        start_time_unix_nano: World::point(100.0, PointValue::None).time_unix_nano,
+        ..World::point(seconds, PointValue::Int(value))
+    };
+    let mut world = World::default();
+    world.add("c", "", COUNTER, &[], [(110.0, 4), (120.0, 6), (130.0, 8)].map(point).into());
+    for (call, seconds, expected) in [
+        ("increase(c_total[1m] anchored)", 130.0, "{} 8"),
+        ("increase(c_total[10s] anchored)", 112.0, "{} 4"),
+        ("increase(c_total[10s] anchored)", 122.0, "{} 2"),
+        ("increase(c_total[1m] smoothed)", 130.0, "{} 8"),
+        ("increase(c_total[10s] smoothed)", 95.0, ""),
+        ("increase(c_total[10s] smoothed)", 105.0, "{} 2"),
+        ("increase(c_total[10s] smoothed)", 115.0, "{} 3"),
+        ("increase(c_total[10s] smoothed)", 125.0, "{} 2"),
+        ("delta(c_total[1m] anchored)", 130.0, "{} 4"),
+    ] {
+        assert_eq!(world.query(&format!("sum({call})"), seconds), expected, "{call} at {seconds}");
+    }
+}
+
+#[test]
 fn extended_ranges_and_start_timestamp_use_start_times() {
     let point = |(start, seconds, value): (f64, f64, i64)| Point {
         start_time_unix_nano: World::point(start, PointValue::None).time_unix_nano,
