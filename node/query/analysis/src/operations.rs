@@ -1,11 +1,12 @@
 //! Summarizes where the traces of a time range spend their time, where they fail and which calls they make.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use foldhash::HashMap;
 use oteld_query_foundation::leaf::Merge;
 use oteld_query_foundation::{LeafContext, QueryError, QueryErrorKind};
+use oteld_traceql::LOOKUP_TRACES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::breakdown::REPETITIONS_MIN;
@@ -179,9 +180,10 @@ struct Collector {
 }
 
 impl Collector {
-    fn add(&mut self, trace: &Trace, time: &Range<u64>) {
+    /// The spans that start from `end_unix_nano` on count only as the children of earlier ones.
+    fn add(&mut self, trace: &Trace, time: &Range<u64>, end_unix_nano: u64) {
         self.traces += 1;
-        for (index, span) in trace.spans.iter().enumerate() {
+        for (index, span) in trace.spans.iter().take_while(|span| span.start < end_unix_nano).enumerate() {
             let step = step_start(time, span.start);
             self.add_span(trace, index, step);
             self.add_children(trace, index, step);
@@ -258,6 +260,42 @@ fn waits_for(parent: &TimedSpan, child: &TimedSpan) -> bool {
     child.kind != KIND_CONSUMER && (parent.kind == KIND_CLIENT || child.duration() <= parent.duration())
 }
 
+/// Visits the traces whose first span in `scanned` starts in `time`. If a span outlasts `scanned`, its trace has the later
+/// spans too, or their time would count as its own.
+fn scan_with_children(
+    context: &LeafContext<'_>,
+    time: &Range<u64>,
+    scanned: &Range<u64>,
+    operations: &mut Operations<'_>,
+    visit: &mut dyn FnMut(&Trace) -> Result<(), QueryError>,
+) -> Result<(), QueryError> {
+    const LONG_TRACE_BYTES: usize = 128;
+    // The ends by id and start, because a scan delivers the tail-sampled part of a trace apart.
+    let mut long_traces = BTreeMap::new();
+    let mut memory = context.budget.reservation();
+    scan_traces(context, scanned.clone(), TraceSelection::All, operations, &mut |trace| {
+        if !time.contains(&trace.start()) {
+            return Ok(());
+        }
+        let end = trace.start() + trace.duration();
+        if end <= scanned.end {
+            return visit(trace);
+        }
+        long_traces.insert((trace.id, trace.start()), end);
+        Ok(memory.resize(long_traces.len() * LONG_TRACE_BYTES)?)
+    })?;
+    while !long_traces.is_empty() {
+        let chunk =
+            BTreeMap::from_iter(std::iter::from_fn(|| long_traces.pop_first()).take(LOOKUP_TRACES_MAX));
+        let ids = BTreeSet::from_iter(chunk.keys().map(|(id, _)| *id));
+        let end = chunk.values().copied().fold(scanned.end, u64::max).saturating_add(MARGIN_NANOS);
+        scan_traces(context, scanned.start..end, TraceSelection::Lookup(&ids), operations, &mut |trace| {
+            if chunk.contains_key(&(trace.id, trace.start())) { visit(trace) } else { Ok(()) }
+        })?;
+    }
+    Ok(())
+}
+
 pub fn leaf(context: &LeafContext<'_>, request: &OperationsRequest) -> Result<OperationProfile, QueryError> {
     const KEY_BYTES: usize = 4 * size_of::<((Operation, Operation), SpanStatistics)>();
     let budget = context.budget;
@@ -266,26 +304,19 @@ pub fn leaf(context: &LeafContext<'_>, request: &OperationsRequest) -> Result<Op
     let mut operations = Operations::new(budget).with_peers();
     let mut collector = Collector::default();
     let mut memory = budget.reservation();
-    scan_traces(
-        context,
-        time.start..time.end.saturating_add(MARGIN_NANOS),
-        TraceSelection::All,
-        &mut operations,
-        &mut |trace| {
-            if time.contains(&trace.start()) {
-                collector.add(trace, time);
-            }
-            let keys = collector.spans.len() + collector.children.len();
-            if keys > limit {
-                let message = format!(
-                    "the traces exceed the limit of {limit} distinct operations and calls: keep ids out of span names, or \
+    let scanned = time.start..time.end.saturating_add(MARGIN_NANOS);
+    scan_with_children(context, time, &scanned, &mut operations, &mut |trace| {
+        collector.add(trace, time, scanned.end);
+        let keys = collector.spans.len() + collector.children.len();
+        if keys > limit {
+            let message = format!(
+                "the traces exceed the limit of {limit} distinct operations and calls: keep ids out of span names, or \
                  raise `query.series_max`"
-                );
-                return Err(QueryError::new(QueryErrorKind::Limit, message));
-            }
-            Ok(memory.resize((keys + collector.requests.len()) * KEY_BYTES + collector.steps * STEP_BYTES)?)
-        },
-    )?;
+            );
+            return Err(QueryError::new(QueryErrorKind::Limit, message));
+        }
+        Ok(memory.resize((keys + collector.requests.len()) * KEY_BYTES + collector.steps * STEP_BYTES)?)
+    })?;
     memory.keep();
     let name = |number: u32| {
         let operation = operations.get(number);

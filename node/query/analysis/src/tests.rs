@@ -506,6 +506,28 @@ fn observe(work_ms: u64, network_ms: u64, change: impl Fn(&mut Vec<SpanRow>)) ->
     Observation { steps: steps(&HOUR), profile, ..Observation::default() }
 }
 
+#[tokio::test]
+async fn children_after_the_period_are_no_self_time() {
+    let spans = [
+        (0, "batch job", 0, 7_200_000),
+        (1, "batch step", 1, 3_699_999),
+        (1, "batch step", 3_700_000, 3_500_000),
+    ];
+    let rows = Rows::Traces([trace(1, &spans), trace(2, &[(0, "web GET", 0, 5)])].concat());
+    let stored = TestStore::empty().await;
+    stored.append(RequestId(1), [(Shard(0), rows.clone())]).await;
+    stored.store.flush().await.unwrap();
+    let check = |scan: &dyn Scan| {
+        let profile = run(scan, operations::leaf, OperationsRequest { time_unix_nano: HOUR });
+        let found =
+            profile.spans.iter().map(|((of, _), all)| (of.name.as_str(), all.count, all.slowest.0 / MS));
+        assert_eq!(Vec::from_iter(found), [("job", 1, 1), ("step", 1, 3_699_999), ("GET", 1, 5)]);
+        assert_eq!(profile.traces, 2);
+    };
+    check(&stored.store.pin());
+    check(&in_memory([rows]));
+}
+
 #[test]
 fn diagnosis_blames_faulty_service_only_in_unhealthy_window() {
     let baseline = observe(0, 0, |_| ());

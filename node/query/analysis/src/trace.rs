@@ -1,5 +1,6 @@
 //! The form in which analyses see a trace: a tree of timed operations, without attributes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
@@ -404,6 +405,8 @@ pub fn with_margin(time: &Range<u64>) -> Range<u64> {
 pub enum TraceSelection<'a> {
     All,
     Ids(&'a HashSet<[u8; 16]>),
+    /// Same as `Ids`, for so few traces that the trace filters rule out most pages.
+    Lookup(&'a BTreeSet<[u8; 16]>),
     /// The traces with a span that starts in this range of Unix nanoseconds.
     SpanStarts(&'a Range<u64>),
 }
@@ -426,12 +429,16 @@ pub fn scan_traces(
             Ok(Vec::from_iter(batch.times()?.iter().map(|time| starts.contains(time))))
         }
     });
+    let predicate = match selection {
+        TraceSelection::Lookup(ids) => Predicate::TraceIds(ids.clone()),
+        _ => Predicate::True,
+    };
     let request = ScanRequest {
         projection: Projection { attributes: Some(&is_read), ..BARE_SPANS },
         deduplication: Deduplication::WholeTraces,
         traces: if let TraceSelection::Ids(ids) = selection { Some(ids) } else { None },
         candidates: is_candidate.as_ref().map(|test| test as RowTest<'_>),
-        ..ScanRequest::new(Signal::Traces, &scope, &Predicate::True)
+        ..ScanRequest::new(Signal::Traces, &scope, &predicate)
     };
     let mut trace = Trace::default();
     let mut memory = context.budget.reservation();
