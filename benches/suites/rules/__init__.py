@@ -9,7 +9,7 @@ a series per target, with a sample every 15 s. A late request is delayed by one 
 Five single nodes run at the same time, and get the same requests. The CPU of rules is that of a server with rules minus
 that of one without. A third oteld gets every request on time, which shows the cost of late data. Prometheus stores the
 late samples, but evaluates no step again. Neither sends notifications during that measurement.
-oteld's rules cost more for a quarter of an hour after each flush, so the measurement must be long enough to have one.
+oteld's rules cost more while they read two memtables, so the measurement must be long enough to have a flush.
 
 Finally, services start to fail while the rules and the ingest continue. An alert arrives at worst one interval plus the
 time after its evaluation. Fails if a server skips evaluations, or the servers disagree about the number of alerts.
