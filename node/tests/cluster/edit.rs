@@ -116,6 +116,8 @@ async fn traceql_rules_fire_and_pruning_keeps_the_alerts_of_users() {
     let expr = "{ status = error } | count_over_time() by (resource.service.name) > 0";
     let mut rule = json!({ "language": "traceql", "expr": expr, "for": "1h" });
     assert_eq!(call(&front, Method::PUT, "alert-rules/Failures", rule.clone()).await.0, 204);
+    let listing = front.ask("/api/v1/rules", &[]).await.unwrap();
+    assert_eq!(listing["data"]["groups"][0]["rules"][0]["name"], "Failures", "{listing}");
     assert_eq!(call(&front, Method::PUT, "alert-rules/Failures", rule.clone()).await.0, 409);
     rule["expr"] = "{ status = error }".into();
     let (status, error) = call(&front, Method::PUT, "alert-rules/Other", rule).await;

@@ -61,6 +61,9 @@ async fn serve(
     endpoint: impl FnOnce(&Ruler, &str) -> Result<Value, RequestError> + Send + 'static,
 ) -> Response {
     let tenant = RequestContext::of(request.extensions()).tenant();
+    // A client that has just changed a rule must find its change.
+    let changed_at = ruler.local.view.state().changed_at;
+    ruler.catalog_at(changed_at).await;
     let tasks = ruler.env.tasks.clone();
     let respond = move || {
         let data = endpoint(&ruler, &tenant?.0)?;
